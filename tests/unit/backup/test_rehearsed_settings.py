@@ -1,18 +1,21 @@
 """``replog upgrade rehearse`` passes over a call that uses a setting, and still compares the other calls."""
 
+import json
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from replog.apply.loader import load_state_machine
-from replog.backup.upgrade_rehearsal import Rehearsal, rehearse
-from replog.determinism.startup_settings import load_with_settings
+from tests.unit.cli.conftest import Replog, replog
 
 from .billing import Log, call
 
-type Rehearse = Callable[..., Rehearsal]
+__all__ = ["replog"]
+
+type Rehearse = Callable[..., dict[str, Any]]
 
 CONFIG = "import os\nRATE = int(os.environ['REHEARSED_RATE'])\n"
 APP = """
@@ -62,7 +65,9 @@ SETTINGS = {
 
 
 @pytest.fixture
-def rehearsed(new_log: Callable[..., Log], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rehearse]:
+def rehearsed(
+    replog: Replog, new_log: Callable[..., Log], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Rehearse]:
     """Return a function that logs two calls of ``tax`` and one of ``charge`` at the rate 7, and rehearses them."""
     folder = tmp_path / "code"
     folder.mkdir()
@@ -81,7 +86,7 @@ def rehearsed(new_log: Callable[..., Log], tmp_path: Path, monkeypatch: pytest.M
         (folder / "rate").write_text(str(rate))
         monkeypatch.setenv("REHEARSED_RATE", str(rate))
 
-    def run(kind: str, *, rate: int, fee: int = 1) -> Rehearsal:
+    def run(kind: str, *, rate: int, fee: int = 1) -> Any:
         install(kind, 7, 1)
         leader = load_state_machine("rehearsed_app:App")
         log = new_log(leader)
@@ -90,8 +95,8 @@ def rehearsed(new_log: Callable[..., Log], tmp_path: Path, monkeypatch: pytest.M
         log.submit(call(app.tax), call(app.tax), call(app.charge))
         log.close_segment()
         install(kind, rate, fee)
-        machine, settings = load_with_settings(lambda: load_state_machine("rehearsed_app:App"))
-        return rehearse(log.backup, log.archive, machine, settings=settings)
+        options = "--archive", log.archive, "--state-machine", "rehearsed_app:App", "--json"
+        return json.loads(replog("upgrade", "rehearse", log.backup, *options).out)
 
     yield run
     forget()
@@ -105,15 +110,14 @@ QUICK = ("derived", "cached")
 )
 def test_another_setting_is_inconclusive(rehearsed: Rehearse, kind: str) -> None:
     result = rehearsed(kind, rate=19)
-    assert (result.verdict, list(result.inconclusive.values())) == ("INCONCLUSIVE", [2])
+    assert (result["verdict"], list(result["inconclusive"].values())) == ("INCONCLUSIVE", [2])
 
 
 def test_the_same_setting_is_the_same(rehearsed: Rehearse) -> None:
-    assert rehearsed("global", rate=7).verdict == "SAME"
+    assert rehearsed("global", rate=7)["verdict"] == "SAME"
 
 
 @pytest.mark.parametrize("kind", ["class", pytest.param("object", marks=pytest.mark.slow)])
 def test_a_setting_does_not_excuse_a_call_that_does_not_use_it(rehearsed: Rehearse, kind: str) -> None:
-    difference = rehearsed(kind, rate=19, fee=2).difference
-    assert difference is not None
-    assert difference.methods == ("charge",)
+    difference = rehearsed(kind, rate=19, fee=2)["difference"]
+    assert difference["methods"] == ["charge"]

@@ -10,7 +10,7 @@ From cluster version 12 on, the second hash has only the name of a time zone. Be
 differ between the files of two hosts. A repeat is compared in both ways, so it also matches an earlier record.
 
 The hashes of a call with a secret argument are keyed with the idempotency key, which neither the log nor the state has
-(L8). So nobody can test guesses of a password against them without also guessing the key.
+(L8). An attacker who tests guesses of a password against them must therefore also guess the key.
 
 The digest covers these hashes, so they depend only on the request and on the parameters' types. They run no constructor
 and use no default, which a deploy may change without changing a result.

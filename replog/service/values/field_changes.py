@@ -55,7 +55,7 @@ def dropped[C: type](*names: str, **values: object) -> Callable[[C], C]:
 
 
 def dropped_fields(cls: type) -> dict[str, Any]:
-    """Return the dropped fields of a class and its bases, each with the value that stands in for it, or ``ABSENT``."""
+    """Return the dropped fields of a class and its bases, each with the value that replaces it, or ``ABSENT``."""
     found: dict[str, Any] = {}
     for base in (*cls.__bases__, *vars(cls).get("__orig_bases__", ())):  # only the second has those of a ``TypedDict``
         if isinstance(origin := get_origin(base) or base, type):

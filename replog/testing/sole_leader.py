@@ -56,6 +56,15 @@ class SoleLeader:
         if applier.has_logged_code and applier.code_fit.is_due:
             applier.executor.store.put_record(LOGGED_CODE_KEY, applier.code.own_record())
 
+    def adopt_indexes(self) -> None:
+        """Record this code's indexes as its first batch would, but fire no timer and take no slot."""
+        applier = self._applier
+        gate = applier.executor.gate
+        gate.wrong_indexes = applier.upkeep.request_rebuilds()
+        gate.adopt_indexes()
+        applier.versions = gate.versions
+        self._ahead = None
+
     def violations(self) -> list[str]:
         """Check the invariants. Inside a batch, they see what it has written so far."""
         if self._ahead is None or self._ahead.executor.steps is None:

@@ -87,7 +87,9 @@ class RunAhead:
         builder = DeltaBuilder(self.next_slot, executor.runner, executor.sessions, records)
         if chosen.code.fit.is_due:
             self._overlay.put_record(LOGGED_CODE_KEY, chosen.code.own_record())
-        executor.loop.state.mismatched_indexes = chosen.upkeep.mismatched_indexes
+        mismatched = executor.loop.state.mismatched_indexes = chosen.upkeep.mismatched_indexes
+        if mismatched:
+            executor.gate.wrong_indexes = chosen.upkeep.request_rebuilds()
         self._run = builder.run
         executor.begin(self._steps(batch, builder))
 

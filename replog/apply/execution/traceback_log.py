@@ -13,6 +13,7 @@ from collections.abc import Callable
 from itertools import dropwhile, groupby
 from typing import Any, Final
 
+from replog.errors import IndexNotReady
 from replog.paxos.ballot import Slot
 
 TRACEBACK_WINDOW_S: Final = 60.0
@@ -52,7 +53,9 @@ def capture(error: BaseException) -> Trace:
 
 
 def is_expected(error: BaseException) -> bool:
-    """Return whether an exception has ``EXPECTED_ATTRIBUTE``."""
+    """Return whether an exception has ``EXPECTED_ATTRIBUTE``, or only makes its caller wait for an index."""
+    if type(error) is IndexNotReady:
+        return True
     return type(error) in (LookupError, TypeError) and EXPECTED_ATTRIBUTE in vars(error)
 
 

@@ -29,6 +29,7 @@ class ClusterState:
 
     is_local = False
     mismatched_indexes = ()
+    are_indexes_ready = False
 
     def __init__(self, client: Client, timeout_s: float) -> None:
         self._client = client

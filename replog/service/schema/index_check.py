@@ -1,10 +1,8 @@
 """Finds an index whose stored entries are not those that its function computes from the rows.
 
-A deploy can change an index function by one number, or through a helper that it calls. No comparison of the code finds
-every such change, so these checks compare the values.
+A fingerprint misses a change in a library, and a function without source has none. So these checks compare the values.
 """
 
-import zlib
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final
@@ -29,14 +27,8 @@ def bytecode_of(index: StoredIndex) -> tuple[object, ...]:
     return code.co_code, code.co_names, [one for one in code.co_consts if isinstance(one, (int, float, str))]
 
 
-def index_code(layout: Layout) -> int:
-    """Return a checksum of the bytecode of the index functions. It does not cover the functions that they call."""
-    parts = list(map(bytecode_of, map(StoredIndex, layout.indexes)))
-    return zlib.crc32(ascii(parts).encode(), 0 if layout.previous is None else index_code(layout.previous))
-
-
 def stored_indexes(frame: Frame) -> Iterator[StoredIndex]:
-    """Yield the indexes whose entries are complete. That excludes those which a migration is still building."""
+    """Yield the indexes whose entries are complete. That excludes those which are still being built."""
     return (index for index in map(StoredIndex, frame.layout.indexes) if index.source(frame) == b"")
 
 
@@ -85,16 +77,3 @@ def first_rows_match(frame: Frame, index: StoredIndex) -> bool:
     """Return whether the first rows of the table have their entries. A true result proves nothing for the others."""
     rows = islice(frame.state.scan(index.table.prefix), SAMPLED_ROWS)
     return not any(lacks_entry(frame, index, stored_key, data) for stored_key, data in rows)
-
-
-def all_entries_match(frame: Frame, index: StoredIndex) -> bool:
-    """Compare every row with every entry. It keeps the index in memory, because a lookup may be a network request."""
-    unmatched = dict(frame.state.scan(index.prefix))
-    prefix = index.table.prefix
-    for stored_key, data in frame.state.scan(prefix):
-        entries = entries_for(frame, index, stored_key[len(prefix) :], data)
-        found = [unmatched.pop(entry, None) for entry in entries or ()]
-        if None in found and lacks_entry(frame, index, stored_key, data):
-            return False
-    index.cache.clear()
-    return not any(is_stale_entry(frame, index, entry, key) for entry, key in unmatched.items())

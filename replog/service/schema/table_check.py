@@ -1,10 +1,10 @@
 """Detects a code change that would reinterpret the stored rows.
 
 New code must keep every fact of a table, and may add a whole table. A rollback may remove an addition again, as long as
-no row uses it.
+no row uses it. Indexes do not count, because the leader keeps them in step with its code (D4).
 """
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from replog.service.class_members import Layout
@@ -14,7 +14,6 @@ from replog.service.values import keys
 from .description import INDEX, ROW_VERSION, can_be_addition, tables_of
 from .facts import REMOVED, Facts, differences, outermost
 from .field_advice import declarations
-from .index_check import all_entries_match, first_rows_match, stored_indexes
 
 
 class TableProblem(NamedTuple):
@@ -73,26 +72,20 @@ def check_steps(layout: Layout) -> None:
                 )
 
 
-def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is_start: bool) -> list[TableProblem]:
+def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is_start: bool) -> Iterator[TableProblem]:
     """Compare the ``stored`` facts with the tables of the class that runs in ``frame``.
 
     If the frame has no state, every table is assumed to have rows that use all of its facts.
 
     Args:
-        is_start: Whether a node is starting with this code. It compares the indexes separately.
+        is_start: Whether a node is starting with this code.
             It takes the removal of any optional field or member for a rollback, if no row uses that. A member that
             joined with the newer code has no record of the older one, so it cannot know what was added.
     """
-    found = list(_changed_tables(frame, stored, layout, is_start))
-    if frame.state is None or is_start:
-        return found
-    return [*found, *stale_indexes(frame, {one.table for one in found}, is_complete=True)]
-
-
-def _changed_tables(frame: Frame, stored: dict[str, Facts], layout: Layout, is_start: bool) -> Iterator[TableProblem]:
     wanted = tables_of(frame.layout, frame.version)
     state = frame.state
-    for name, before in stored.items():
+    for name, facts in stored.items():
+        before = {path: fact for path, fact in facts.items() if not path.startswith(INDEX)}
         if name not in wanted:
             if state is None or any(state.scan(keys.stored_prefix(f"{name}/"))):  # an unused table can go
                 yield TableProblem(name, "", REMOVED)
@@ -125,11 +118,3 @@ def _rows_fit(frame: Frame, table: Any) -> bool:
         )
     except LookupError, TypeError, ValueError:
         return False
-
-
-def stale_indexes(frame: Frame, skipped_tables: Container[str], *, is_complete: bool) -> Iterator[TableProblem]:
-    """Yield each index that does not match its rows. Without ``is_complete``, only the first rows are compared."""
-    matches = all_entries_match if is_complete else first_rows_match
-    for index in stored_indexes(frame):
-        if index.table.name not in skipped_tables and not matches(frame, index):
-            yield TableProblem(index.table.name, INDEX + index.name, "computes other values than it has stored")

@@ -65,7 +65,7 @@ class ItemIndex[K, V, I](Index[K, V, I]):
         for encoded in sorted(before.keys() ^ after.keys()):
             position = self._prefix + shortened(encoded)
             is_claimed = self._is_unique and after.get(encoded) is not None
-            if is_claimed and any(map(key.__ne__, self._keys(frame, position))):
+            if is_claimed and self._is_taken(frame, position, key):
                 raise Duplicate(self.name, after[encoded])
             moves.append((position + end, key if encoded in after else None))
         return self._in_each_copy(frame, moves)

@@ -12,7 +12,7 @@ from tests.unit.service import test_index_repair as indexed
 from tests.unit.service import test_process_comparison as compared
 from tests.unit.service.awkward_rows import First, Second
 
-from .test_deploys import PATIENT, SETTINGS, deploy, until, until_deployed
+from .test_deploys import PATIENT, SETTINGS, deploy, until_deployed
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -57,13 +57,10 @@ async def test_a_bad_row_is_named_and_the_old_code_returns_without_an_abort(tmp_
         assert backup.read_bytes() == taken
 
 
-async def test_status_names_a_changed_index_and_a_reindex_corrects_it(tmp_path: Path) -> None:
+async def test_a_changed_index_is_built_before_a_reindex_and_an_erasure(tmp_path: Path) -> None:
     async def run(*words: str) -> str:
         command = [sys.executable, "-m", "replog", *words, "--endpoints", ",".join(cluster.endpoints), "--timeout=120"]
         return " ".join((await trio.run_process(command, capture_stdout=True)).stdout.decode().split())
-
-    async def is_reported() -> bool:
-        return any("by_value" in step for step in (await client.upgrade_status()).next_steps)
 
     machine = f"{indexed.__name__}:First"
     async with (
@@ -73,12 +70,7 @@ async def test_status_names_a_changed_index_and_a_reindex_corrects_it(tmp_path: 
         for key in range(20):
             await client.call(indexed.First.put, key, -key if key == 19 else key)
         await deploy(cluster, "n1", f"{indexed.__name__}:Signed")
-        erase = [sys.executable, "-m", "replog", "compact", "--erase", "--endpoints", cluster.endpoints[0]]
-        refused = await trio.run_process([*erase, "--timeout=120"], capture_stderr=True, check=False)
-        assert (refused.returncode, b"reindex" in refused.stderr) == (4, True)
-        await until(is_reported)
-        await client.call(indexed.First.put, 0, 0)  # the node may report the index before it has elected itself
-        assert "replog upgrade reindex" in await run("status")
+        await client.call(indexed.First.put, 0, 0)
         assert "corrected" in await run("upgrade", "reindex")
         await run("compact", "--erase")
         await run("schema", "check", "--state-machine", f"{indexed.__name__}:Signed")

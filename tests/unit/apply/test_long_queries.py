@@ -93,13 +93,15 @@ def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: Drive
     assert result(applier.query(asked)) == (ROWS - 6) * (1 if way in ("len", "count") else 6)
 
 
-def test_a_long_query_reads_no_mismatched_index(node: DrivenNode) -> None:
+def test_a_long_query_reads_no_mismatched_index(node: DrivenNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replog.service.tables.table_scan.SCANNED_ROWS_MAX", ROWS - 1)
     applier = node.driver.applier
+    applier.upkeep.sample_indexes()
     applier.upkeep._mismatches[Accounts.by_balance.name] = "a row lacks its entry"
     applier.queries.long.begin(1, request(Accounts.total, "index"))
     reply, is_failed = finish(node)
     assert is_failed
-    assert b"replog upgrade reindex" in reply
+    assert b"is not ready" in reply
 
 
 @pytest.mark.parametrize("method", [Accounts.listed, Accounts.mapped])

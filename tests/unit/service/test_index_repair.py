@@ -1,16 +1,15 @@
-"""A node finds a changed index function in the background, and a reindex corrects the entries."""
+"""A node finds an index function that has changed unnoticed in the background, and a reindex corrects the entries."""
 
 import math
-from contextlib import nullcontext
 from unittest import mock
 
 import pytest
 
 import replog
-from replog.apply.applier import Applier
 from replog.apply.submission_format import MigrateStep, Reindex
 from replog.client.data.data_reader import RowFilter
-from replog.service.schema import deploy_check
+from replog.service.tables import table_scan
+from replog.service.tables.index import Index
 from replog.service.versions import index_repair, migration
 from replog.testing import Sandbox
 from tests.unit.service.billing import operator
@@ -20,11 +19,22 @@ from tests.unit.service.billing import operator
 def small_steps(monkeypatch):
     monkeypatch.setattr(migration, "STEP_KEYS_MAX", 3)
     monkeypatch.setattr(index_repair, "SCRUBBED_KEYS_MAX", 3)
+    monkeypatch.setattr(table_scan, "SCANNED_ROWS_MAX", 3)
+
+
+@pytest.fixture(autouse=True)
+def without_fingerprints(monkeypatch):
+    monkeypatch.setattr(Index, "_fingerprint", None)
+
+
+def restart_without_build(sandbox, machine):
+    with mock.patch.object(Sandbox, "_build_indexes"):
+        sandbox.restart(machine)
 
 
 @pytest.fixture
 def plain_batches(monkeypatch):
-    """Let sandboxes run batches without a delta. A leader refuses a command that needs a mismatched index."""
+    """Let sandboxes run batches without a delta. A leader would rebuild a mismatched index by itself."""
     monkeypatch.setattr("replog.testing.sole_leader.LOGGED_RESULTS", math.inf)
 
 
@@ -49,12 +59,11 @@ Failing = service(lambda number: abs(number) // (number != -30))
 
 
 def started_with(cls):
-    """Return a sandbox that was filled by ``First``, and has started ``cls`` with only the checks of a node."""
+    """Return a sandbox that was filled by ``First``, and has started ``cls`` without any check of its index."""
     sandbox = Sandbox(First())
     for key in range(31):
         sandbox.call(First.put, key, -key if key == 30 else key)
-    with mock.patch.object(deploy_check, "check_indexes"):
-        sandbox.restart(cls())
+    restart_without_build(sandbox, cls())
     return sandbox
 
 
@@ -114,15 +123,6 @@ def test_a_reindex_ends_and_what_it_cannot_correct_is_reported(cls, left):
     assert left in scrub(sandbox)
 
 
-@pytest.mark.parametrize(("cls", "starts"), [(Signed, True), (Capped, False)])
-def test_only_other_index_functions_than_the_last_are_refused_for_a_stale_index(cls, starts):
-    sandbox = started_with(Signed)
-    for key in range(20):
-        sandbox.call(Signed.put, key, None)
-    with nullcontext() if starts else pytest.raises(replog.SchemaChanged, match="by_value"):
-        Applier(cls(), sandbox._store, process="node")
-
-
 def lookup_service(value_of):
     class Numbers(replog.Service):
         numbers = replog.Table[int, int]()
@@ -151,14 +151,13 @@ def test_queries_of_each_mismatched_index_fail_until_a_reindex_has_ended_and_com
     sandbox = Sandbox(old())
     for key in range(31):
         sandbox.call(old.put, key, -key if key == 30 else key)
-    with mock.patch.object(deploy_check, "check_indexes"):
-        sandbox.restart(new())
+    restart_without_build(sandbox, new())
     for _ in range(3):
         scrub(sandbox)
 
     def check_refusals():
         for name in ("first", "second"):
-            with pytest.raises(Exception, match=f"the index {name} does not match its rows"):
+            with pytest.raises(Exception, match=f"the index {name} is not ready"):
                 sandbox.call(new.look_up, name, how)
         assert sandbox.call(new.look_up, "sound", how) == 1
         assert sandbox.call(new.put, 1, 1) > 0
@@ -175,6 +174,6 @@ async def test_an_operators_scan_of_a_mismatched_index_fails_and_one_of_its_tabl
     sandbox = started_with(Signed)
     scrub(sandbox)
     reader, _ = operator(sandbox)
-    with pytest.raises(Exception, match="does not match its rows"):
+    with pytest.raises(Exception, match="is not ready"):
         await reader.scan("numbers", RowFilter(index="by_value", value="-30"))
     assert len((await reader.scan("numbers", RowFilter(), limit=50)).rows) == 31

@@ -13,7 +13,7 @@ import replog
 from replog.apply.execution.state_access import StagedState
 from replog.apply.submission_format import ActivateMachine, MigrateStep
 from replog.client.data.data_reader import RowFilter
-from replog.service.schema import deploy_check
+from replog.service.tables.index import Index
 from replog.service.values import keys
 from replog.service.versions import migration
 from replog.testing import Sandbox
@@ -22,7 +22,7 @@ from tests.unit.seeds import long_except
 from .billing import operator
 from .cluster_versions import unfinalized
 from .schema.test_value_migration_advice import report
-from .test_index_repair import reindex_steps, scrub
+from .test_index_repair import reindex_steps, restart_without_build, scrub
 
 LONG = "l" * 200
 TAGS = ["", "a", "ab", "abc", "b", "ba", "c"]
@@ -349,11 +349,11 @@ def with_large_rows(cls, rows=3, count=40):
 
 
 @pytest.mark.parametrize("change", ["kept", "drops an item", "gains an item", "has other items"])
-def test_the_background_check_and_a_reindex_compute_each_row_twice(change):
+def test_the_background_check_and_a_rebuild_compute_each_row_twice(monkeypatch, change):
+    monkeypatch.setattr(Index, "_fingerprint", None)
     (before, after), calls = CHANGES[change], Counter()
     sandbox, model = with_large_rows(notes(before))
-    with mock.patch.object(deploy_check, "check_indexes"):
-        sandbox.restart(notes(counted(after, calls))())
+    restart_without_build(sandbox, notes(counted(after, calls))())
     assert (scrub(sandbox) is None) == (change == "kept")
     calls.clear()
     list(reindex_steps(sandbox))

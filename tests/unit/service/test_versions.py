@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import string
 from datetime import timedelta
 from typing import Any, NamedTuple, TypedDict
 
@@ -65,7 +64,6 @@ def test_a_compatible_change_starts_and_writes_the_same_bytes(changes: dict[str,
         ({"color": (str,)}, "row.color is new and has no constant default"),
         ({"key": bytes}, "key was str and is now bytes"),
         ({"table": "renamed"}, "the table rows was removed"),
-        ({"index": lambda row: row.size}, "the index by_name computes other values"),
     ],
 )
 def test_a_change_that_reinterprets_rows_is_refused_at_start(changes: dict[str, Any], message: str) -> None:
@@ -75,24 +73,11 @@ def test_a_change_that_reinterprets_rows_is_refused_at_start(changes: dict[str, 
     sandbox.restart(service()())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "changed", [lambda row: row.name.replace("z", "y"), lambda row: row.name * (1 // (row.name != "z"))]
-)
-def test_an_index_function_that_changes_only_the_last_row_is_refused(changed: Any) -> None:
-    sandbox = with_a_row()
-    for name in string.ascii_lowercase:
-        sandbox.call(service().add, name)
-    with pytest.raises(replog.SchemaChanged, match="by_name computes other values"):
-        sandbox.restart(service(index=changed)())
-    sandbox.restart(service(index=lambda row: row.name.lower())())
-
-
-def test_an_index_entry_without_a_row_is_refused() -> None:
+def test_an_index_entry_without_a_row_is_deleted() -> None:
     sandbox = with_a_row()
     sandbox._store.write(dict.fromkeys(sandbox.rows(b"rows/")))
-    with pytest.raises(replog.SchemaChanged, match="by_name computes other values"):
-        sandbox.restart()
+    sandbox.restart()
+    assert sandbox.rows(b"") == {}
 
 
 def test_an_empty_table_can_be_removed() -> None:
@@ -238,16 +223,12 @@ def test_an_override_takes_over_when_its_version_is_active() -> None:
 
 
 def test_a_version_bump_alone_does_not_allow_a_schema_change() -> None:
-    class NewIndex(V1, version=2):
-        by_balance = V1.accounts.index(abs)
-
     class NewType(replog.Service, version=2):
         accounts = replog.Table[int, Account]()
 
     sandbox = Sandbox(V1())
-    for new, message in ((NewIndex, "the index by_balance is new"), (NewType, "row was int and is now a record")):
-        with pytest.raises(replog.SchemaChanged, match=message):
-            sandbox.restart(new())
+    with pytest.raises(replog.SchemaChanged, match="row was int and is now a record"):
+        sandbox.restart(NewType())
 
 
 @pytest.mark.parametrize(

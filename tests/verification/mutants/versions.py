@@ -65,7 +65,13 @@ MUTANTS = (
         "version != before.newest_machine",
         APPLIER_TESTS,
     ),
-    _mutant("a migration continues after a failed step", GATE, " or progress.is_stopped:", ":", APPLIER_TESTS),
+    _mutant(
+        "a migration continues after a failed step",
+        GATE,
+        " or (progress.is_stopped and not progress.is_build):",
+        ":",
+        APPLIER_TESTS,
+    ),
     _mutant(
         "code that is too old applies the activation", GATE, "        self.check(run.slot, after)\n", "", APPLIER_TESTS
     ),

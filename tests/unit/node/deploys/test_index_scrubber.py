@@ -1,5 +1,7 @@
 """A node compares its indexes with their rows by itself, and no error of the application's code stops it."""
 
+import itertools
+
 import msgspec
 import pytest
 
@@ -34,8 +36,9 @@ def node_with_one_row(value_of):
     return cluster, node
 
 
-def test_a_node_finds_a_changed_index_function():
-    cluster, node = node_with_one_row(int)
+def test_a_node_reports_an_index_that_still_differs_after_its_rebuild():
+    calls = itertools.count()
+    cluster, node = node_with_one_row(lambda _number: -next(calls))
     cluster.until(lambda: "does not match numbers[7]" in node.driver.index_scrubber.problem)
 
 
@@ -50,7 +53,9 @@ def test_a_new_leader_checks_its_indexes_again():
     assert not any(node.driver.index_scrubber.problem for node in followers)
     cluster.stop(leader.number)
     successor = cluster.wait_for_leader()
-    cluster.until(lambda: "does not match numbers[7]" in successor.driver.index_scrubber.problem)
+    wrong = list(successor.store.scan(b"", None))
+    cluster.until(lambda: list(successor.store.scan(b"", None)) != wrong)
+    cluster.until(lambda: successor.driver.applier.upkeep.are_indexes_checked)
 
 
 def test_a_node_that_would_misread_the_rows_reports_no_mismatch():

@@ -1,4 +1,4 @@
-"""Short-lived copies of the carts that guests keep in cookies. A copy stands in for a reply that the browser lost."""
+"""Short-lived copies of the carts that guests keep in cookies. A copy replaces a reply that the browser lost."""
 
 from replog.state_machine import State, StateView
 from shop_sm.answers import GuestCartAnswer

@@ -3,6 +3,10 @@
 Everything that such a batch changes belongs to this object: rows, records, sessions, timers, versions, log time and
 caches. The ``Applier`` learns of a batch only when the log has chosen it, and then stores its delta as a follower does.
 So a leader that loses its slots only forgets this object (L5).
+
+No batch begins while 12 MiB of deltas are unchosen. Their keys also count towards the limit of the write buffer, which
+must take them. A batch that logs the code is stored before the next one begins, because the check of the indexes (D4)
+reads the stored state.
 """
 
 from collections import deque

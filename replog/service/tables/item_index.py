@@ -2,6 +2,9 @@
 
 Its entries have the same form as those of any index. A lookup of a range can meet several entries of one row. It has
 the row once, at its *place*: the first of those entries. A page leaves out the rows whose place is before its cursor.
+
+While a node checks or rebuilds such an index, it needs about 8 bytes of memory for each entry, and 250 for each row
+with 16 items or more.
 """
 
 from collections.abc import Iterable, Iterator

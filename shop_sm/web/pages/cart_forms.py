@@ -84,7 +84,7 @@ def is_outdated(seen: dict[str, int], changes: dict[str, int], held: dict[str, i
     An earlier click on the same page is no contradiction. The page shows 1 tea, 1 mug and 1 cup. "Update cart" sets 3
     teas, and "Remove" takes the mug. "Check out" then finds the 3 teas that its form has too, and leaves the mug out.
     """
-    if seen and not changes and seen.keys().isdisjoint(held):  # the cart has been ordered, or is somebody else's
+    if seen and not changes and seen.keys().isdisjoint(held):  # the cart has been ordered, or is another user's
         return True
     return any(held.get(sku, 0) not in (quantity, changes.get(sku, 0)) for sku, quantity in seen.items())
 

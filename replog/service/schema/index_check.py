@@ -9,10 +9,9 @@ from typing import Final
 
 from replog.service.class_members import Layout
 from replog.service.context import Frame
+from replog.service.tables.index_functions import names_used_by
 from replog.service.tables.stored_form import StoredIndex
 from replog.service.values.record_codecs import LOCAL_ERRORS
-
-from .index_summary import names_used_by
 
 SAMPLED_ROWS: Final = 16
 """How many rows of a table a starting node looks up in its indexes. Reading all of them would delay the start."""

@@ -1,9 +1,26 @@
 """Inspects the function of an index, without calling it."""
 
+import inspect
 from collections.abc import Callable
+from operator import attrgetter, itemgetter
+from types import CodeType
 from typing import Any
 
 from replog.service.values.lazy_annotations import signature_of
+
+
+def names_used_by(function: Callable[..., Any]) -> list[str]:
+    """Return the names and strings of a function, or the name of a built-in one."""
+    if isinstance(function, (attrgetter, itemgetter)):
+        return list(map(str, function.__reduce__()[1]))
+    if not inspect.isfunction(function):
+        return [str(getattr(function, "__name__", type(function).__name__))]
+    names = []
+    codes = [function.__code__]
+    for code in codes:
+        codes += [one for one in code.co_consts if isinstance(one, CodeType)]
+        names += [*code.co_names, *(one for one in code.co_consts if type(one) is str and one != function.__doc__)]
+    return names
 
 
 def takes_key(function: Callable[..., Any]) -> bool:

@@ -24,7 +24,7 @@ from replog.errors import StorageError, Unavailable
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered
 from replog.service.schema.index_check import bytecode_of
-from replog.service.schema.index_summary import names_used_by
+from replog.service.tables.index_functions import names_used_by
 from replog.service.tables.stored_form import StoredIndex, StoredTable
 from replog.service.values.value_codecs import pack, unpack
 
@@ -138,7 +138,7 @@ def _names_changed_field(index: StoredIndex, one: ConvertedRow, other: Converted
     """Return whether an index function names a field in which two conversions of a row differ."""
     if one.data is None or other.data is None or one.data == other.data:
         return False
-    names = set(names_used_by(index.value_of).split(", "))
+    names = set(names_used_by(index.value_of))
     return _differs_in(names, unpack(one.data)[1], unpack(other.data)[1])
 
 

@@ -328,9 +328,8 @@ def test_a_unique_index_is_not_activated_over_rows_that_share_an_item():
 
 
 def test_the_schema_check_tells_index_each_from_index():
-    assert any("index_each(..., since=2)" in edit.code for edit in report(notes(None), notes(str.split)).edits)
     changes = report(notes(tuple, method="index"), notes(tuple)).changes
-    assert [(one.verdict, one.subject) for one in changes] == [("missing", "index by_word")]
+    assert [(one.verdict, one.subject) for one in changes] == [("safe", "index by_word")]
 
 
 def counted(function, calls):

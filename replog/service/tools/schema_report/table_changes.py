@@ -1,15 +1,15 @@
-"""Reports the changes to tables, indexes and parts, with the declarations that the node's check asks for."""
+"""Reports the changes to tables and parts, with the declarations that the node's check asks for."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from replog.service.schema.description import INDEX, OVER_ITEMS, ROW_VERSION, UNTIL, Schema
+from replog.service.schema.description import ROW_VERSION, UNTIL, Schema
 from replog.service.schema.facts import REMOVED, Facts, Type, differences, facts_under, type_at
-from replog.service.schema.index_summary import matches, names_in
 from replog.service.schema.table_check import TableProblem
 
 from .code_writer import is_class, is_same, walk
 from .comparison import Comparison, Verdict, is_library, summary
+from .index_changes import report_indexes
 from .lossy_rows import has_gained_facts, has_lost_facts
 
 
@@ -71,8 +71,6 @@ def report_tables(comparison: Comparison, problems: list[TableProblem]) -> None:
     old = comparison.unreported(comparison.old.tables)
     new = comparison.unreported(comparison.new.tables)
     problems = [one for one in problems if one.table in old]
-    if comparison.state is None:
-        problems += _rewritten_indexes(comparison, {one.table for one in problems})
 
     renamed, added = _renamed_and_added(old, new, problems)
     comparison.drops.difference_update(renamed)
@@ -132,7 +130,7 @@ def _needs_previous(comparison: Comparison, problems: list[TableProblem], migrat
     """
     old = comparison.old.tables
     new = comparison.new.tables
-    loses_table_or_index = any(not one.path or _is_changed_index(one) for one in problems)
+    loses_table = any(not one.path for one in problems)
 
     # Without the old class, replog refuses a method that has a class which a migration introduces.
     in_methods = _classes(comparison.old.methods.values(), "arguments", "result")
@@ -140,7 +138,7 @@ def _needs_previous(comparison: Comparison, problems: list[TableProblem], migrat
 
     row_changes = [(old[name], new[name]) for name in migrated]
     is_lossy = any(has_lost_facts(before, after) or has_gained_facts(before, after) for before, after in row_changes)
-    return loses_table_or_index or shares_class_with_method or is_lossy or _can_avoid_down(comparison, migrated)
+    return loses_table or shares_class_with_method or is_lossy or _can_avoid_down(comparison, migrated)
 
 
 def _can_avoid_down(comparison: Comparison, migrated: set[str]) -> bool:
@@ -167,23 +165,6 @@ def _has_same_types(old: Facts, new: Facts) -> bool:
     return not any(differences(facts_under(old, "key", "row"), facts_under(new, "key", "row")))
 
 
-def _is_changed_index(problem: TableProblem) -> bool:
-    return problem.path.startswith(INDEX) and problem.problem != "is new"
-
-
-def _rewritten_indexes(comparison: Comparison, skipped_tables: Iterable[str] = ()) -> list[TableProblem]:
-    """Return the indexes whose functions use other names. Only rows could show that their values are the same."""
-    functions = {INDEX + index.name: index._value_of for index in comparison.layout.at(comparison.active).indexes}
-    text = "has another function: it used ({}) and now uses ({})"
-    return [
-        TableProblem(name, path, text.format(names_in(fact.code), names_in(now[path].code)))
-        for name, before in comparison.old.tables.items()
-        if name not in skipped_tables and (now := comparison.now.tables.get(name)) and not _migrates(comparison, name)
-        for path, fact in facts_under(before, INDEX).items()
-        if path in now and now[path].code != fact.code and not matches(fact.code, functions[path])
-    ]
-
-
 def _migrates(comparison: Comparison, name: str) -> bool:
     layout = comparison.layout
     return name in layout.tables and layout.is_converted(layout.tables[name], comparison.active, layout.version)
@@ -202,7 +183,6 @@ def _report_accepted(comparison: Comparison, name: str) -> None:
     old = comparison.old.tables[name]
     new = comparison.new.tables.get(name)
     version = comparison.layout.version
-    oldest = comparison.layout.oldest
     if new is None and name in comparison.now.tables:
         comparison.report("warning", subject, "is dropped", f"Activating version {version} deletes its rows.")
         return
@@ -214,15 +194,7 @@ def _report_accepted(comparison: Comparison, name: str) -> None:
         comparison.report("safe", subject, difference, advice)
     elif _migrates(comparison, name):
         comparison.report("safe", subject, f"is migrated by version {version}")
-    for path, problem in differences(
-        facts_under(old, INDEX) | facts_under(old, "row"), facts_under(new, INDEX), oldest
-    ):
-        if path.startswith(INDEX):
-            comparison.report("safe", path.removeprefix("the "), problem, f"It takes effect in version {version}.")
-    for one in _rewritten_indexes(comparison) if comparison.state is not None else ():
-        if one.table == name:
-            advice = "Every stored row keeps its value. If a future row may not, name the old class with previous=."
-            comparison.report("warning", one.path.removeprefix("the "), one.problem, advice)
+    report_indexes(comparison, name)
 
 
 def _report_problems(comparison: Comparison, name: str, problems: list[TableProblem]) -> None:
@@ -248,10 +220,7 @@ def _report_problems(comparison: Comparison, name: str, problems: list[TableProb
         advice = f"The stored rows need a migration in version {target}."
         comparison.report("missing", subject, summary(facts_under(old, "row"), facts_under(now, "row")), advice)
         _propose_migration(comparison, name)
-    for one in problems:
-        if one.path.startswith(INDEX):
-            _report_index(comparison, one)
-    if others := [one for one in problems if not one.path.startswith(("key", "row", INDEX))]:
+    if others := [one for one in problems if not one.path.startswith(("key", "row"))]:
         advice = f"Version {comparison.active} is active, so a new migration needs to={target} and version={target}."
         if int(stored := old[ROW_VERSION].text) > int(now[ROW_VERSION].text):
             advice = f"Without its migrate line, the table must state that its rows have version {stored}."
@@ -290,21 +259,6 @@ def previous_differs(running: type) -> str:
         f"{running.__module__}.{running.__name__} runs until the new version is active, so it must be the deployed "
         "code. Undo the change there, and in the classes that it imports."
     )
-
-
-def _report_index(comparison: Comparison, problem: TableProblem) -> None:
-    name = problem.path.removeprefix(INDEX)
-    target = comparison.target
-    advice = f"Activating version {target} builds it."
-    if _is_changed_index(problem):
-        advice = f"The old class must maintain it until version {target} is active."
-    elif "previous" not in comparison.keywords:
-        comparison.require_version()
-        table = comparison.attribute_of(problem.table)
-        has_items = comparison.now.tables[problem.table][problem.path].text.endswith(OVER_ITEMS)
-        method = "index_each" if has_items else "index"
-        comparison.edit(name, "add keywords", f"{name.rpartition('.')[2]} = {table}.{method}(..., since={target})")
-    comparison.report("missing", f"index {name}", problem.problem, advice)
 
 
 def _propose_migration(comparison: Comparison, name: str) -> None:

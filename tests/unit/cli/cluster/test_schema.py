@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from replog import CommandFailed, Rejected, SchemaChanged
 from replog.apply.deploys import schema_query
 from replog.cli.support.cluster_state import ClusterState
+from replog.service.tables import table_scan
 from replog.testing import Sandbox
 from tests.unit.cli.conftest import CommandResult, Replog
 
@@ -157,10 +158,6 @@ NEEDING_DECLARATIONS = {
     "renamed table": {"holds": "reservations"},
     "removed table": NOTES,
     "removed table and renamed row field": NOTES | {"title": "caption"},
-    "new index": {"    holds = ": "    by_title = items.index(lambda item: item.title)\n    holds = "},
-    "changed index": {"item.stock": "item.title"},
-    "index that becomes unique": {"item.stock)": "item.title, unique=True)"},
-    "removed index": {"    by_stock = items.index(lambda item: item.stock)\n": ""},
     "renamed recipe": {"mails": "letters"},
     "removed part": {"    downloads = Visits()\n": ""},
     "renamed part": {"visits =": "traffic ="},
@@ -171,6 +168,13 @@ WITH_VERSION = {"Service)": "Service, version=2)"}
 ONE_LINE = {"model with an alias", "renamed result field", "renamed row field", "renamed nested field"}
 ONE_LINE |= {"row field with another default", "new query for a migrated field", "value of recipes"}
 ONE_LINE |= {"removed table and renamed row field"}
+INDEX_CHANGES = {
+    "new index": {"    holds = ": "    by_title = items.index(lambda item: item.title)\n    holds = "},
+    "changed index": {"item.stock": "item.title"},
+    "index that becomes unique": {"item.stock)": "item.title, unique=True)"},
+    "removed index": {"    by_stock = items.index(lambda item: item.stock)\n": ""},
+    "index with another number": {"item.stock)": "item.stock + 1)"},
+}
 SAFE = {
     "model": MODEL | {"    stock: int = 0\n": "    stock: int = 0\n    weight: pydantic.PositiveInt = 1\n"},
     "row field": {"    stock: int = 0\n": '    stock: int = 0\n    colour: str = ""\n'},
@@ -364,13 +368,23 @@ def test_an_ordinary_change_takes_three_steps(project: Project) -> None:
 
 
 @pytest.mark.slow
-def test_the_cluster_shows_an_index_function_that_changes_one_row(project: Project) -> None:
-    project.cluster = Sandbox(project.edit({"item.stock)": "len(item.title) > 3)"}).Shop())
-    for name in [*map(str, range(20)), "abc"]:
-        project.cluster.call(project.old.Shop.add, name)
-    project.edit({"> 3)": "> 2)"})
-    result = project.check()
-    assert (result.code, "index by_stock" in result.out) == (1, True)
+@pytest.mark.parametrize("change", INDEX_CHANGES)
+def test_a_change_of_an_index_is_safe_and_warns_of_a_large_table(
+    project: Project, change: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    module = project.edit(INDEX_CHANGES[change])
+
+    def verdicts(*source: object) -> list[str]:
+        report = project.check(*source, "--json")
+        assert (report.code, report.fields["edits"]) == (0, [])
+        return [one["verdict"] for one in report.fields["changes"] if one["subject"].startswith("index by_")]
+
+    monkeypatch.setattr(table_scan, "SCANNED_ROWS_MAX", 1)
+    assert verdicts() == verdicts(project.file) == ["safe"]
+    project.cluster.call(project.old.Shop.add, "second")
+    assert verdicts() == ["safe" if change == "removed index" else "warning"]
+    project.cluster.restart(module.Shop())
+    assert project.check().out.startswith("No declaration has changed")
 
 
 @pytest.mark.slow

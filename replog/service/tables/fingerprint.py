@@ -187,7 +187,8 @@ class _Outliner:
             case itemgetter():
                 return "itemgetter", self._of_value(value.__reduce__()[1])
             case methodcaller():
-                maker, arguments = value.__reduce__()[:2]
+                reduced: Any = value.__reduce__()
+                maker, arguments = reduced
                 name = maker.args[0] if isinstance(maker, partial) else arguments[0]  # it is one if there are keywords
                 return self._of_value((maker, arguments)), self._of_attribute(name)
             case partial():
@@ -253,7 +254,8 @@ class _Outliner:
     def _of_attribute_getter(self, getter: attrgetter[Any]) -> object:
         """Outline an ``attrgetter`` as the lambda that does the same."""
         paths: Any = getter.__reduce__()[1]
-        items = [reduce(ast.Attribute, path.split("."), ast.Name("row")) for path in paths]
+        row: ast.expr = ast.Name("row")
+        items: list[ast.expr] = [reduce(ast.Attribute, path.split("."), row) for path in paths]
         tree = ast.Lambda(ast.arguments(args=[ast.arg("row")]), items[0] if len(items) == 1 else ast.Tuple(items))
         return [], self._of_definition(tree, _Scope([], {}))
 

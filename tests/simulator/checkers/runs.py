@@ -6,6 +6,7 @@ code with the classes that build, join and store one.
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 import attrs
@@ -80,7 +81,7 @@ class RecordingMachine(MachineWrapper):
         self._checks_invariants = checks_invariants
 
     def _replog_hooks(self) -> MachineHooks:
-        return attrs.evolve(hooks_of(self.machine), repair=self._repair)
+        return attrs.evolve(hooks_of(self.machine), repair=self._repair, build_step=self._build_step)
 
     def _begin(self, state: StagedState, command: Command) -> Step:
         step = Step(command, state.versions.cluster)
@@ -134,9 +135,26 @@ class RecordingMachine(MachineWrapper):
         return reply
 
     def migrate_step(self, state: Any, migration: Migration) -> bytes | None:
+        return self._record_migration(state, migration, lambda: self.machine.migrate_step(state, migration))
+
+    def _build_step(
+        self, state: StagedState, migration: Migration, has_run_last: bool, is_late: Callable[[], bool]
+    ) -> bytes | None:
+        """Run a step of an index build. It ends after a few keys, so that faults hit the build of a small table."""
+        spare_keys = iter(range(migration.slot % 8))
+
+        def must_end() -> bool:
+            return next(spare_keys, None) is None or is_late()
+
+        run = partial(hooks_of(self.machine).build_step, state, migration, has_run_last, must_end)
+        return self._record_migration(state, migration, run)
+
+    def _record_migration(
+        self, state: StagedState, migration: Migration, run: Callable[[], bytes | None]
+    ) -> bytes | None:
         step = self._begin(state, Command(migration.cursor, migration.slot, migration.offset, 0, migration.time_ms))
         step.is_migration = True
-        cursor = self.machine.migrate_step(state, migration)
+        cursor = run()
         self._end(step, state, b"")
         return cursor
 

@@ -28,6 +28,7 @@ COMMANDS = (
     (_LOAD, "export", "table_export:export", "Export or import a large table beside writes."),
     (_LOAD, "scans", "long_queries:scans", "Measure writes beside a query that reads a whole table."),
     (_LOAD, "migration", "migration:migration", "Measure calls while a large table with an index is migrated."),
+    (_LOAD, "index", "index_build:index_build", "Measure calls while the leader builds an index."),
     (_LOAD, "fairness", "fairness:fairness", "Measure one client while another floods the leader."),
     (_LOAD, "handshakes", "handshakes:handshakes", "Measure a node's CPU and memory use for TLS handshakes."),
     (_LOAD, "network", "network:network", "Measure catch-up, reads and transfers between regions."),

@@ -218,6 +218,13 @@ def _replacement(result: Result) -> Rows:
         )
 
 
+def _index_builds(*results: Result) -> Rows:
+    yield "Rows", "The index is", "Seconds until it is ready", "Slowest other call, ms"
+    for result in results:
+        for fact in result["facts"]:
+            yield number(fact["rows"]), fact["index"], str(fact["build_s"]), number(fact["max_ms"])
+
+
 def _migration(migration: Result, loading: Result) -> Rows:
     migrated = migration["facts"][0]
     loaded = loading["facts"][0]
@@ -267,6 +274,7 @@ _TABLES: dict[str, tuple[Callable[..., Rows], *tuple[str, ...]]] = {
     "Between regions": (_regions, "regions"),
     "Replacing a node": (_replacement, "replacement"),
     "Migrations and imports": (_migration, "migration", "import"),
+    "Index builds": (_index_builds, "index", "large-index"),
     "In a busy program": (_busy_host, "busy-host"),
     "Workloads": (_workloads, "workloads"),
     "Flushes of a large state": (_flushes, "flushes"),

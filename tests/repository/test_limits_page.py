@@ -26,6 +26,7 @@ from replog.node.settings import NodeOptions, ReplicaConfig
 from replog.paxos.options import PaxosOptions
 from replog.process.resource_limits import COMMAND_MEMORY_BYTES
 from replog.service.tables.item_index import ITEMS_MAX
+from replog.service.tables.table_scan import SCANNED_ROWS_MAX
 from replog.state_machine import (
     KEY_BYTES_MAX,
     TIMER_NAME_BYTES_MAX,
@@ -63,6 +64,10 @@ def limit_of(what: str) -> str:
         ("A value", f"{VALUE_BYTES_MAX:,} bytes"),
         ("Keys that one command puts or deletes", f"{WRITES_MAX:,}"),
         ("Items of one row in an index from `index_each`", f"{ITEMS_MAX:,}"),
+        (
+            "Rows of a table that a lookup scans while its index is [not ready](version-rules.md#index-builds)",
+            f"{SCANNED_ROWS_MAX:,}",
+        ),
         ("Values above 1 KiB that one command puts", f"{WRITES_BYTES_MAX:,} bytes"),
         ("A command's reply", f"{REPLY_BYTES_MAX:,} bytes"),
         ("Rejections in one slot, beyond 1 KiB each", f"{SLOT_UNCOUNTED_BYTES_MAX:,} bytes"),

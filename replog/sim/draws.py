@@ -33,6 +33,8 @@ _SAME_STEP_RATE: Final = 0.8
 """How often a call takes a further value from a step that made one of its others, such as the secret for an id."""
 _METHOD_WEIGHTS: Final = (1, 2, 4)
 """Each run prefers other methods (swarm testing: Groce and others, ISSTA 2012)."""
+_HALVING_SUCCESSES: Final = 3
+"""After this many successes in a run, a method has half its weight. Fewer new rows let more calls meet on one."""
 
 
 class Place(NamedTuple):
@@ -120,6 +122,10 @@ class Draws(Random):
         self._focus_part = ""
         self._follow_ups_left = 0
         self._is_follow_up = False
+        self._method = ""
+        """The method of the call that is being drawn."""
+        self._method_successes = Counter[str]()
+        """Each method's successes in the current run."""
         self._choices: list[tuple[str, type, _Option]] = []
         self._tries = Counter[tuple[str, type, _Option]]()
         self._successes = Counter[tuple[str, type, _Option]]()
@@ -129,6 +135,7 @@ class Draws(Random):
         self._made.clear()
         self._first_origins.clear()
         self._method_weights.clear()
+        self._method_successes.clear()
         self._focus.clear()
         self._follow_ups_left = 0
 
@@ -155,16 +162,31 @@ class Draws(Random):
 
     def choose_method(self, methods: Sequence[Method]) -> Method:
         """Return the method for the next call."""
+        method = self._draw_method(methods)
+        self._method = method.name
+        return method
+
+    def _preference(self, method: Method) -> float:
+        """Return this run's weight of a method. It falls with each success, so the harder methods get more tries."""
+        if is_recipe(method):
+            return self._method_weights[method.name]
+        return (
+            self._method_weights[method.name]
+            * _HALVING_SUCCESSES
+            / (_HALVING_SUCCESSES + self._method_successes[method.name])
+        )
+
+    def _draw_method(self, methods: Sequence[Method]) -> Method:
         self.borrowed.clear()
         self._is_follow_up = False
         if self._follow_ups_left and self.random() < _FOLLOW_UP_RATE:
             siblings = [one for one in methods if one.is_command and _part_of(one.name) == self._focus_part]
-            fits = [self._fit_for_focus(one) * self._method_weights[one.name] for one in siblings]
+            fits = [self._fit_for_focus(one) * self._preference(one) for one in siblings]
             if any(fits):
                 self._is_follow_up = True
                 self._follow_ups_left -= 1
                 return self.choices(siblings, fits)[0]
-        return self.choices(methods, [_weight(one) * self._method_weights[one.name] for one in methods])[0]
+        return self.choices(methods, [_weight(one) * self._preference(one) for one in methods])[0]
 
     def _fit_for_focus(self, method: Method) -> float:
         """Return how well the values in focus suit the method's required parameters, on average."""
@@ -223,5 +245,6 @@ class Draws(Random):
         self._tries.update(self._choices)
         if has_succeeded:
             self._successes.update(self._choices)
+            self._method_successes[self._method] += 1
         self._choices.clear()
         self.borrowed.clear()

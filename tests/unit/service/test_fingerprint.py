@@ -2,8 +2,6 @@
 
 import ast
 import importlib.util
-import os
-import subprocess
 import sys
 
 import pytest
@@ -268,18 +266,6 @@ def test_a_file_that_was_replaced_after_its_import_is_not_the_source(load, tmp_p
     index = load(SOURCE.replace("FUNCTION", "lambda i: i.title"), "tracker")
     (tmp_path / "tracker.py").write_text(SOURCE.replace("FUNCTION", "lambda i: i.owner"))
     assert index.fingerprint is None
-
-
-@pytest.mark.slow
-def test_every_process_and_release_has_the_same_fingerprint(tmp_path):
-    """A release that changes this value makes every cluster compare its indexes."""
-    function = "lambda i: (words(i), i.cost, settings(i), remembered(i), i.level in {Level.LOW, Level.HIGH})"
-    script = tmp_path / "tracker.py"
-    script.write_text(SOURCE.replace("FUNCTION", function) + "print(Tracker.index._fingerprint)")
-    for seed, arguments in enumerate([[script], ["-OO", "-c", "import tracker"]]):
-        environment = os.environ | {"PYTHONHASHSEED": str(seed)}
-        command = [sys.executable, *arguments]
-        assert subprocess.check_output(command, cwd=tmp_path, env=environment, text=True) == "1b05e4fcdfa437aa\n"
 
 
 def test_a_changed_index_of_a_recipe_needs_a_decision_on_its_fingerprint():

@@ -18,6 +18,10 @@ In the liveness phase:
 While a snapshot advances, the checker ``progress`` extends its wait for the replica that fetches it, up to four times.
 
 Checks of internal invariants, combined with targeted crashes, need fewer seeds than end-to-end checks.
+
+The liveness phase has fast links. ``tests/unit/sim/test_slow_links.py`` and ``test_cut_links.py`` keep a network fault
+in place instead, on simulated clusters with the default settings and the protocol checkers. ``make long`` runs more of
+their seeds. Tests beside them add restores, lost journals, copied nodes and a sole founder's wait.
 """
 
 import os

@@ -5,7 +5,7 @@
 - ``field_changes`` has ``Stored`` and ``dropped``, which keep the stored form of a record class that has changed.
 - ``unstored_fields`` guards the fields with ``init=False``. ``varying_values`` finds values such as ``datetime.now()``.
 - ``syntax_trees`` finds the source of the application's functions.
-- ``batch_decoding`` decodes many values at once, for queries and clients.
+- ``fast_decoding`` decodes the usual rows and replies, with the type checks in C.
 - ``constraints`` checks the constraints in ``Annotated``, before a call enters the log.
 - ``pydantic_models`` has the codecs of pydantic's classes, and ``pydantic_validation`` lets pydantic validate a call.
 - ``pydantic_schemas`` derives the validators that take field names, and that check an instance again.

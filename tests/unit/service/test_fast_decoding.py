@@ -1,11 +1,11 @@
-"""Decoding in batches gives exactly the values of the shapes, or fails. Set ``DECODING_SEEDS`` for a larger run."""
+"""The fast decoder gives exactly the values of the shapes, or fails. Set ``DECODING_SEEDS`` for a larger run."""
 
 import dataclasses
 import os
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from random import Random
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 from uuid import UUID
 
 import attrs
@@ -13,9 +13,10 @@ import msgspec
 import pydantic
 import pytest
 
+import replog
 from replog.service.values import keys
 from replog.service.values.annotations import Resolver
-from replog.service.values.batch_decoding import plan_of, tagged_decoder
+from replog.service.values.fast_decoding import plan_of, value_decoder
 from replog.service.values.value_codecs import Mismatch, pack, unpack
 
 from .random_records import Generator
@@ -27,10 +28,9 @@ def shape_of(hint):
     return Resolver(globals()).shape(hint, "value")
 
 
-def in_batch(shape, plains):
-    plan = plan_of(shape)
-    decode = tagged_decoder(1, plan)
-    return list(plan.values([decode(pack((1, plain)))[1] for plain in plains]))
+def fast(shape, plains):
+    decode = value_decoder(1, plan_of(shape))
+    return [decode(pack((1, plain))) for plain in plains]
 
 
 def outcome(decode, *arguments):
@@ -40,11 +40,44 @@ def outcome(decode, *arguments):
         return None
 
 
+class ChangedRecords(Generator):
+    """Also draws pydantic models, and records with renamed, dropped and newly defaulted fields."""
+
+    def record(self, depth):
+        random = self.random
+        fields = {name: self.type(depth) for name in random.sample("abcdef", random.randrange(1, 5))}
+        hints = {name: self._declared(name, *field) for name, field in fields.items()}
+        defaults = {name: fields[name][1]() for name in list(fields)[random.randrange(len(fields) + 1) :]}
+        self._records += 1
+        define = random.choice([self._attrs, self._dataclass, self._named_tuple, self._struct, self._model])
+        cls = define(f"Record{self._records}", hints, defaults)
+        if random.random() < 0.5:
+            cls = replog.dropped("value", plain=0)(cls)
+        create = getattr(cls, "model_construct", cls)
+
+        def make():
+            return create(
+                **{name: fields[name][1]() for name in fields if name not in defaults or random.random() < 0.5}
+            )
+
+        return cls, make
+
+    def _declared(self, name, hint, make):
+        old_name = f"old_{name}"
+        changes = [replog.Stored(old_name), replog.Stored(default=make()), replog.Stored(old_name, default=make())]
+        return self.random.choice([hint, hint, hint, *(Annotated[hint, change] for change in changes)])
+
+    def _model(self, name, hints, defaults):
+        fields = {one: (hint, defaults.get(one, ...)) for one, hint in hints.items()}
+        return pydantic.create_model(name, __config__={"frozen": True, "arbitrary_types_allowed": True}, **fields)
+
+
 @pytest.mark.slow
-def test_random_records_are_decoded_as_their_shapes_do_or_refused():
+@pytest.mark.parametrize("generator_class", [Generator, ChangedRecords])
+def test_random_records_are_decoded_as_their_shapes_do_or_refused(generator_class):
     decoded = 0
     for seed in range(SEEDS):
-        generator = Generator(seed)
+        generator = generator_class(seed)
         hint, make = generator.record(2) if seed % 2 else generator.type(3)
         shape, plains = shape_of(hint), []
         for _ in range(6):
@@ -52,11 +85,12 @@ def test_random_records_are_decoded_as_their_shapes_do_or_refused():
                 plains.append(unpack(pack(shape.unstructure(make()))))
             except Mismatch:
                 continue
-        for batch in (plains, *([plain] for plain in plains), *([generator.damaged(plain)] for plain in plains)):
-            if (found := outcome(in_batch, shape, batch)) is not None:
-                assert found == repr([shape.structure(unpack(pack(plain))) for plain in batch]), seed
-                decoded += batch is plains
-    assert decoded > SEEDS / 2
+        decode = value_decoder(1, plan_of(shape))  # this must work for every type
+        for plain in (*plains, *map(generator.damaged, 3 * plains)):
+            if (found := outcome(decode, pack((1, plain)))) is not None:
+                assert found == repr(shape.structure(unpack(pack(plain)))), seed
+                decoded += 1
+    assert decoded > 6 * SEEDS
 
 
 class Tag(pydantic.BaseModel, frozen=True):
@@ -109,6 +143,18 @@ class Renamed(msgspec.Struct, frozen=True, rename="upper", kw_only=True):
     name: str
 
 
+@replog.dropped("note")
+class Changed(pydantic.BaseModel, frozen=True):
+    name: Annotated[str, replog.Stored("title")] = ""
+    count: int = 0
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class WithSlots:
+    name: str
+    count: Annotated[int, replog.Stored("amount", default=1)] = 2
+
+
 AT = datetime(2030, 1, 2, tzinfo=UTC)
 
 
@@ -131,13 +177,15 @@ def state(value):
         [Tree((Tree(), Tree((Tree(),))))],
         [Point(1), Point(2, 3.0)],
         [Renamed(name="a")],
+        [Changed(), Changed(name="a"), Changed(count=1)],
+        [WithSlots("a"), WithSlots("a", 1)],
     ],
     ids=lambda values: type(values[0]).__name__,
 )
 def test_each_kind_of_record_gets_its_whole_state(values):
     shape = shape_of(type(values[0]))
     plains = [unpack(pack(shape.unstructure(value))) for value in values]
-    assert list(map(state, in_batch(shape, plains))) == [state(shape.structure(plain)) for plain in plains]
+    assert list(map(state, fast(shape, plains))) == [state(shape.structure(plain)) for plain in plains]
 
 
 class Upper:
@@ -195,6 +243,19 @@ class InheritsConstructor(Base):
     count: int = 2
 
 
+@dataclasses.dataclass(frozen=True, slots=True, weakref_slot=True)
+class WithSlotsOnly:
+    name: str
+
+
+@dataclasses.dataclass(frozen=True)
+class Finalized:
+    name: str
+
+    def __del__(self):
+        assert self.name  # no half-made instance may reach this
+
+
 @attrs.frozen
 class AttrsBase:
     name: str = attrs.field(converter=str.upper)
@@ -217,13 +278,14 @@ def with_executed_constructor(decorate):
     "cls",
     [
         *(Described, Mixed, Noting, Hashed, Derived, Prepared, InheritsConstructor, InheritsConverter),
+        *(WithSlotsOnly, Finalized),
         with_executed_constructor(dataclasses.dataclass(frozen=True)),
         with_executed_constructor(attrs.frozen(slots=False)),
     ],
 )
 def test_a_decoded_record_is_what_its_constructor_makes(cls):
     shape, made = shape_of(cls), state(cls(name="a"))
-    assert state(shape.structure({"name": "a"})) == state(in_batch(shape, [{"name": "a"}])[0]) == made
+    assert state(shape.structure({"name": "a"})) == state(fast(shape, [{"name": "a"}])[0]) == made
 
 
 @pytest.mark.parametrize("cls", [Base, Mixed, Post])
@@ -237,7 +299,7 @@ def test_a_validator_still_runs():
 
 
 def test_records_share_no_mutable_default():
-    first, second = in_batch(shape_of(Post), [{"at": AT.isoformat()}] * 2)
+    first, second = fast(shape_of(Post), [{"at": AT.isoformat()}] * 2)
     assert first.tags is not second.tags
     assert first.model_fields_set is not second.model_fields_set
 
@@ -265,7 +327,7 @@ class DataclassMemos:
 @pytest.mark.parametrize("cls", [AttrsMemos, DataclassMemos])
 def test_a_default_factory_makes_a_record_for_each_row(cls):
     shape = shape_of(cls)
-    for first, second in ([shape.structure({}), shape.structure({})], in_batch(shape, [{}, {}])):
+    for first, second in ([shape.structure({}), shape.structure({})], fast(shape, [{}, {}])):
         assert first == second == cls()
         assert first.own.seen is not second.own.seen
         assert first.shared is second.shared is MEMO
@@ -278,7 +340,7 @@ def test_a_stored_fraction_is_not_read_as_another_int():
 
 
 def test_an_int_that_no_float_equals_is_not_rounded():
-    assert outcome(in_batch, shape_of(float), [2**53 + 1]) is None
+    assert outcome(fast, shape_of(float), [2**53 + 1]) is None
 
 
 @pytest.mark.parametrize("hint", [int, str, UUID, tuple[str, int], tuple[int, UUID, str], tuple[int], date])

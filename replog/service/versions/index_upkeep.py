@@ -15,6 +15,7 @@ One pass suffices for a changed index, because each of its rows has an entry. Su
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,15 +24,19 @@ from replog.apply.deploys.versions import IndexRecord, IndexState
 from replog.errors import SchemaChanged, error_text
 from replog.service.class_members import Layout
 from replog.service.context import Frame
-from replog.service.schema.index_check import clear_entry_caches, is_stale_entry
+from replog.service.schema.index_check import clear_entry_caches
 from replog.service.tables.stored_form import StoredIndex
 
 from . import migration
+from .index_repair import delete_if_stale
 from .migration import KeyRange, StepLimit
 from .preparation import row_name
 
-STEP_KEYS_MAX: Final = 4096
+STEP_KEYS_MAX: Final = 16_384
 """The most rows or entries of one step. On a node, a step also has a time limit."""
+_COMPARED_ENTRIES_MAX: Final = 256
+
+type _Entry = tuple[bytes, bytes]
 
 
 # --- the records ---
@@ -122,25 +127,53 @@ def _ranges(frame: Frame, record: IndexRecord) -> list[KeyRange]:
     if record.state is IndexState.REMOVED:
         return migration.cleanups(frame, [record.prefix])
     index = next(one for one in _maintained(frame.layout, frame.version) if one.prefix == record.prefix)
-    ranges = [KeyRange(index.prefix, partial(_correct_entry, frame, index))]
+    if index.has_items:
+        ranges = [KeyRange(index.prefix, partial(delete_if_stale, frame, index))]
+    else:
+        ranges = [
+            KeyRange(index.prefix, partial(_correct_entry, frame, index), select=partial(_suspects, frame, index))
+        ]
     if record.state is IndexState.INCOMPLETE:
         ranges.append(KeyRange(index.table.prefix, partial(_add_entries, frame, index)))
     return ranges
 
 
+def _suspects(frame: Frame, index: StoredIndex, entries: Iterator[_Entry]) -> Iterator[tuple[int, _Entry]]:
+    """Compare entries with their rows in batches. Yield those that may differ, and each batch's last, with numbers.
+
+    The batches begin small, so that a slow function does not overrun the time of a step by much.
+    """
+    done = 0
+    while batch := list(islice(entries, min(done + 1, _COMPARED_ENTRIES_MAX))):
+        try:
+            computed = index.entries_of_rows(frame, [key for _, key in batch])
+        except Exception:  # a row is gone, or ``_correct_entry`` names it
+            computed = [b""] * len(batch)
+        computed[-1] = b""
+        yield from ((done + at, one) for at, one in enumerate(batch) if one[0] != computed[at])
+        done += len(batch)
+
+
 def _correct_entry(frame: Frame, index: StoredIndex, entry: bytes, key: bytes) -> None:
-    if not is_stale_entry(frame, index, entry, key):
-        return
-    frame.state.delete(entry)
     stored_key = index.table.prefix + key
-    if not index.has_items and (data := frame.state.get(stored_key)) is not None:
-        _add_entries(frame, index, stored_key, data)
+    data = frame.state.get(stored_key)
+    wanted = [] if data is None else _entries(frame, index, stored_key, data)
+    if entry not in wanted:
+        frame.state.delete(entry)
+        for other in wanted:
+            frame.state.put(other, key)
 
 
 def _add_entries(frame: Frame, index: StoredIndex, stored_key: bytes, data: bytes) -> None:
+    for entry in _entries(frame, index, stored_key, data):
+        if frame.state.get(entry) is None:
+            frame.state.put(entry, stored_key[len(index.table.prefix) :])
+
+
+def _entries(frame: Frame, index: StoredIndex, stored_key: bytes, data: bytes) -> list[bytes]:
     key = stored_key[len(index.table.prefix) :]
     try:
-        entries = index.entries(key, frame.layout.stored_tables[index.table.name].decode_row(data))
+        return index.entries(key, frame.layout.stored_tables[index.table.name].decode_row(data))
     except MemoryError, RecursionError:
         raise
     except Exception as error:
@@ -148,6 +181,3 @@ def _add_entries(frame: Frame, index: StoredIndex, stored_key: bytes, data: byte
             f"the function of the index {index.name} fails for {row_name(stored_key)} with "
             f"{error_text(error, 200).decode()}; change or delete that row, or deploy a corrected function"
         ) from error
-    for entry in entries:
-        if frame.state.get(entry) is None:
-            frame.state.put(entry, key)

@@ -1,7 +1,6 @@
 """An added, changed or removed index needs only a deploy, and no answer is wrong meanwhile (D4)."""
 
 import random
-from contextlib import suppress
 from datetime import timedelta
 from itertools import count
 
@@ -206,7 +205,27 @@ def test_a_harmless_rewrite_takes_one_pass_and_writes_nothing():
     replicas = deployed(service(lower), service(lambda name: name.casefold()), many())
     written = []
     replicas.appliers[1].observe_writes(lambda _command, writes, _is_step: written.append(writes))
-    assert (build(replicas), written) == (4, [])
+    assert (build(replicas), written) == (3, [])
+
+
+@pytest.mark.parametrize("function", [lower, lambda number, name: name if number % 7 else name.lower()])
+def test_a_step_finds_each_wrong_entry_in_a_large_batch(monkeypatch, function):
+    monkeypatch.setattr(index_upkeep, "STEP_KEYS_MAX", 40)
+    names = [name if number % 5 == 0 else name.lower() for number, name in enumerate(many(60))]
+    replicas = deployed(service(same), new := service(function), names)
+    build(replicas)
+    assert entries(replicas.stores[0]) == fresh_entries(new, dict(enumerate(names)))
+
+
+def test_a_build_starts_again_under_another_function():
+    replicas = Replicas(service(lower)(), service(same)(), Users())
+    for number, name in enumerate(many()):
+        replicas.call(Users.put, number, name, leader=2)
+    replicas.run(Tick())
+    step(replicas)
+    replicas.run(Tick(), leader=1)
+    build(replicas, leader=1)
+    assert entries(replicas.stores[0]) == fresh_entries(service(same), dict(enumerate(many())))
 
 
 def test_a_leader_with_the_same_functions_continues_the_build():
@@ -372,8 +391,8 @@ def test_a_deploy_in_the_middle_of_an_activation_is_built_after_it():
     sandbox = filled(service(same), many())
     sandbox.upgrade(Second(), steps=1)
     sandbox.restart(Corrected())
-    with suppress(replog.CommandFailed):
-        assert sandbox.call(Users.find, "ann1") == [1]
+    with pytest.raises(replog.CommandFailed, match=NOT_READY):
+        sandbox.call(Users.find, "ann1")
     sandbox.upgrade()
     assert sandbox.call(Users.find, "ann1") == [1]
     assert not sandbox._applier.versions.unready_indexes

@@ -19,8 +19,8 @@ import attrs
 import msgspec
 
 from replog import testing
+from replog.apply.checks.detector import Detector, Finding
 from replog.apply.execution.command_loop import Outcome
-from replog.determinism.detector import Detector, Finding
 from replog.errors import CommandFailed, Rejected, SchemaChanged, error_text
 from replog.service.calls.methods import Method, decode_request
 from replog.service.class_members import Attachable

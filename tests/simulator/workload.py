@@ -9,10 +9,10 @@ import random as random_module
 from typing import Any, Final
 
 from replog import sim
+from replog.apply.checks.detector import Detector
 from replog.apply.execution.fixed_stack import FRAMES
 from replog.apply.execution.state_access import StagedState
 from replog.apply.machine_wrapper import MachineWrapper
-from replog.determinism.detector import Detector
 from replog.errors import ConfigError
 from replog.sim.report import Findings
 from replog.sim.workload import UsersWorkload, Workload

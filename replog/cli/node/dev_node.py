@@ -4,9 +4,9 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any, Final
 
+from replog.apply.checks.detector import Detector
 from replog.apply.execution.fixed_stack import get_limit, set_limit
 from replog.apply.execution.state_access import StagedState
-from replog.determinism.detector import Detector
 from replog.process.logger import Logger
 from replog.state_machine import Command, StateMachine
 

@@ -6,11 +6,11 @@ from typing import Final
 
 import msgspec
 
+from replog.apply.checks.detector import unwatched
 from replog.apply.deploys.schema_query import PAGE_ITEMS_MAX, SCHEMA_QUERY, SchemaAnswer, SchemaRequest
 from replog.apply.execution.state_access import Rows
 from replog.apply.inspection import ANSWER_PREFIX, REQUEST_PREFIX, AskRows, StoredRows
 from replog.blocking import Client
-from replog.determinism.detector import unwatched
 from replog.errors import Refused
 from replog.service.schema import description
 from replog.service.tools.schema_report.schema_file import Deployed

@@ -16,8 +16,8 @@ from traceback import walk_stack
 from types import CodeType, FrameType
 from typing import Any, Final
 
+from replog.apply.checks.call_sites import is_interruptible_file, is_standard
 from replog.apply.execution.running_call import RunningCall, TimeLimitExceeded
-from replog.determinism.call_sites import is_interruptible_file, is_standard
 from replog.process.call_clock import THREAD
 
 LOOP_WAIT_S: Final = 0.2

@@ -15,9 +15,9 @@ from typing import Final
 import msgspec
 import xxhash
 
+from replog.apply.checks.call_sites import is_application_file
 from replog.apply.execution.incidents import Ending, Incident
 from replog.apply.execution.running_call import RunningCall
-from replog.determinism.call_sites import is_application_file
 from replog.process.call_clock import BEGAN, CODE, EXCUSED_UNTIL, GIVEN_UP, MARK, NOTE_BYTES, THREAD, new_note
 from replog.state_machine import StateMachine
 from replog.storage.datadir.call_files import INCIDENTS_FILE, NOTE_FILE, STACK_FILE

@@ -10,9 +10,9 @@ from traceback import walk_stack
 from typing import Final, NamedTuple
 
 from replog import storage
+from replog.apply.checks.call_sites import is_application_file, is_interruptible_file
 from replog.apply.execution import running_call
 from replog.apply.execution.incidents import REASON_CHARACTERS_MAX
-from replog.determinism.call_sites import is_application_file, is_interruptible_file
 
 _STORAGE_FOLDER: Final = os.path.dirname(storage.__file__) + os.sep
 _DEBUGGER_FILES: Final = ("bdb.py", "pydevd.py")

@@ -9,7 +9,7 @@ dependence that these probes miss shows when the nodes compare their indexes aft
 
 The probes run ``up`` as many as 22 times for one row, and the leader sends no heartbeat meanwhile. They can miss the
 index if ``up``, or a helper of the index function, only tests for one special value, as in ``city == "Paris"``. They
-also give up on a run that exceeds ``determinism.line_budget``.
+also give up on a run that exceeds ``apply.checks.line_budget``.
 """
 
 from collections.abc import Iterator
@@ -18,8 +18,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from replog.apply.checks.line_budget import BudgetExceeded, run_with_line_budget
 from replog.apply.execution.state_access import Reader
-from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.errors import StorageError, Unavailable
 from replog.service.class_members import Layout
 from replog.service.context import Frame, entered

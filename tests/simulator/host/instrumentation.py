@@ -9,11 +9,11 @@ from typing import Any
 from replog.apply.ahead.run_ahead import Proposal, RunAhead
 from replog.apply.applier import Applier
 from replog.apply.buffer_meter import BufferMeter
+from replog.apply.checks.detector import Detector
 from replog.apply.execution.command_loop import Outcome
 from replog.apply.execution.time_slice import never
 from replog.apply.executor import Executor
 from replog.apply.machine_hooks import deterministic_name
-from replog.determinism.detector import Detector
 from replog.node.driver.driver import Driver
 from replog.node.driver.fences import fence_of
 from replog.paxos.ballot import Ballot, NodeId, Slot, node_name

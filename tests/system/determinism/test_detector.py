@@ -41,8 +41,8 @@ import structlog
 
 import replog
 from replog import NondeterminismWarning
-from replog.determinism.call_sites import CallSite
-from replog.determinism.detector import Detector
+from replog.apply.checks.call_sites import CallSite
+from replog.apply.checks.detector import Detector
 from replog.testing import Sandbox
 from tests.call_counts import without_garbage_collection
 

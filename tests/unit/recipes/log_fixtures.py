@@ -6,7 +6,7 @@ from typing import IO, Any
 import attrs
 
 import replog
-from replog.determinism.detector import Detector
+from replog.apply.checks.detector import Detector
 from replog.recipes import Log, LogRecord
 from replog.testing import Sandbox
 

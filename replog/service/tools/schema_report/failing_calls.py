@@ -7,8 +7,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from replog.apply.checks.line_budget import BudgetExceeded, run_with_line_budget
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
-from replog.determinism.line_budget import BudgetExceeded, run_with_line_budget
 from replog.service.class_members import has_migrated_values
 from replog.service.schema.facts import facts_of, type_at
 from replog.service.tables.down_check import reads_back

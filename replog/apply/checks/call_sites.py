@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from .sources import ENVIRON, Kind, Source
 
-_REPLOG: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_REPLOG: Final = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
 _STANDARD: Final = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
 _HARMLESS_PACKAGES: Final = frozenset({
     *("logging", "structlog", "loguru", "warnings", "_py_warnings", "traceback", "linecache"),

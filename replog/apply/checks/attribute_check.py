@@ -1,6 +1,6 @@
 """``AttributeCheck`` notices a state machine that changes data deep inside one of its attributes.
 
-A command that rebinds or resizes an attribute fails (``apply.execution.attributes``). A deeper look would be too slow
+A command that rebinds or resizes an attribute fails (``apply.checks.attributes``). A deeper look would be too slow
 for each command, so this check runs now and then, and can only warn. It compares an outline of each attribute with an
 earlier one. An outline covers a bounded number of objects, and runs none of the application's code. The check can
 therefore miss a change deep inside a large value, or inside an object that is written in C.
@@ -18,8 +18,9 @@ from itertools import chain, islice
 from types import SimpleNamespace
 from typing import Any, Final
 
-from replog.apply.execution.attributes import is_data_name, own_classes, stored_attributes
 from replog.state_machine import StateMachine
+
+from .attributes import is_data_name, own_classes, stored_attributes
 
 OBJECTS_MAX: Final = 200
 """How many objects the outline of one attribute covers."""

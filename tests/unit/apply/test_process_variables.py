@@ -9,8 +9,8 @@ from textwrap import indent
 import pytest
 
 import replog
+from replog.apply.checks.attributes import AttributeGuard
 from replog.apply.deploys.versions import PROCESS_VARIABLES
-from replog.apply.execution.attributes import AttributeGuard
 from replog.testing import Sandbox
 from shop_sm import Shop
 from tests.unit.service.cluster_versions import finalize, unfinalized

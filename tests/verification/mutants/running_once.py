@@ -11,7 +11,7 @@ OVERLAY = "apply/ahead/overlay.py"
 PROPOSER_TESTS = ("tests/unit/node/driver/test_batch_proposer.py",)
 STATE = "apply/execution/state_access.py"
 LOOP = "apply/execution/command_loop.py"
-GUARD = "apply/execution/attributes.py"
+GUARD = "apply/checks/attributes.py"
 CACHE_TESTS = ("tests/unit/apply/test_attributes.py",)
 VARIABLE_TESTS = ("tests/unit/apply/test_process_variables.py",)
 

@@ -39,7 +39,7 @@ CONNECTIONS_MAX: Final = 64
 class CandidateListener:
     """Answers peers and health probes while a node's data directory is not formatted yet.
 
-    It also implements ``admin_http.routes.Source``.
+    It also implements ``node.admin_http.routes.Source``.
 
     Args:
         published: What this node tells others about itself. The owner replaces the attribute between its polls.
@@ -117,7 +117,7 @@ class CandidateListener:
     def _problem(self) -> str:
         return f"its data directory is empty, and it waits: {self.reason}"
 
-    # --- ``admin_http.routes.Source`` ---
+    # --- ``node.admin_http.routes.Source`` ---
 
     def metrics(self) -> str:
         return ""

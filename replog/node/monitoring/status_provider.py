@@ -75,7 +75,7 @@ def _json(value: object) -> bytes:
 
 
 class AdminSource:
-    """Provides the data for the admin HTTP listener. Implements ``admin_http.listener.Source``.
+    """Provides the data for the admin HTTP listener. Implements ``node.admin_http.listener.Source``.
 
     Args:
         ask_all, ask_history: Query all members for ``/status.json`` and ``/history.json``.

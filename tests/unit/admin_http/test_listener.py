@@ -11,9 +11,9 @@ import pytest
 import trio
 import trio.testing
 
-from replog.admin_http import listener as listener_module
-from replog.admin_http.listener import LINKS_MAX, AdminListener
-from replog.admin_http.routes import FILES, Routes, is_name_of_this_machine
+from replog.node.admin_http import listener as listener_module
+from replog.node.admin_http.listener import LINKS_MAX, AdminListener
+from replog.node.admin_http.routes import FILES, Routes, is_name_of_this_machine
 
 DEADLINE_S = 20.0
 
@@ -130,7 +130,7 @@ async def test_head_has_no_body() -> None:
 @pytest.mark.slow
 async def test_concurrent_status_requests_share_one_query(monkeypatch: pytest.MonkeyPatch) -> None:
     """Concurrent requests for ``/status.json`` share one status query."""
-    monkeypatch.setattr("replog.admin_http.routes.time", SimpleNamespace(monotonic=trio.current_time))
+    monkeypatch.setattr("replog.node.admin_http.routes.time", SimpleNamespace(monotonic=trio.current_time))
     node = Node()
     async with listening(node) as address, trio.open_nursery() as nursery:
         for _ in range(5):

@@ -6,10 +6,10 @@ from typing import Final
 import anyio
 
 from replog.client import Watch
-from replog.client.data.json_log import LOG_MARK, READ_RECORDS_MAX, JsonLogReader, JsonRecord, ReadRejected
 from replog.client.exempt_calls import without_shedding
 from replog.client.watch import SNAPSHOT_CURSOR
 from replog.errors import CommandFailed, ConfigError
+from replog.operations.data.json_log import LOG_MARK, READ_RECORDS_MAX, JsonLogReader, JsonRecord, ReadRejected
 from replog.service.tools.json import json_form
 from replog.service.tools.queries.gateway_queries import Refusal, Rows
 from replog.support.size_groups import change_groups

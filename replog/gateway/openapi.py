@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final
 
-from replog.client.data.json_log import LOG_MARK
+from replog.operations.data.json_log import LOG_MARK
 from replog.service.calls.optional_fields import maps_in
 from replog.service.tools.queries.gateway_queries import SCHEMA_PATH, Description, MethodDescription, TableDescription
 

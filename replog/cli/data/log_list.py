@@ -6,8 +6,8 @@ lazy import trio
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import new_table, print_json, print_note, print_table
 lazy from replog.client import connect
-lazy from replog.client.data.data_reader import DataReader
-lazy from replog.client.data.json_log import log_info, log_names
+lazy from replog.operations.data.data_reader import DataReader
+lazy from replog.operations.data.json_log import log_info, log_names
 
 
 def list_logs(*, endpoints: Endpoints = DEV_ENDPOINTS, timeout: Timeout = 10.0, json: AsJson = False) -> None:

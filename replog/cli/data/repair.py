@@ -18,9 +18,9 @@ from replog.cli.support.row_view import changed_text, json_text, row_fields, row
 from replog.cli.support.spool import Spool
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import print_json_with_list, print_line, print_result, reporting_result
-from replog.client.data.data_reader import PendingTimer
-from replog.client.data.repair import RepairClient, check_cancellation, check_retry, checked_reason, open_repairs
 from replog.errors import ConfigError, OutcomeUnknown
+from replog.operations.data.data_reader import PendingTimer
+from replog.operations.data.repair import RepairClient, check_cancellation, check_retry, checked_reason, open_repairs
 
 from .table import TableName
 from .timer import timer_fields, timer_line

@@ -11,8 +11,8 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli_kit.printing import new_table, print_json, print_line, print_note, print_result, print_table
 from replog.client import connect
-from replog.client.data.data_reader import DataReader, Row, RowFilter, TableInfo
 from replog.errors import Refused
+from replog.operations.data.data_reader import DataReader, Row, RowFilter, TableInfo
 lazy from replog.service.tools.replay.stored_values import only_key
 
 TableName = Annotated[str, Parameter(metavar="TABLE", show_default=False)]

@@ -13,7 +13,7 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.client import connect
-from replog.client.data.data_reader import PARKED_CURSOR, DataReader, PendingTimer, TimerPage, bytes_text, time_text
+from replog.operations.data.data_reader import PARKED_CURSOR, DataReader, PendingTimer, TimerPage, bytes_text, time_text
 from replog.service.calls.methods import decode_request
 from replog.service.tools.json.json_form import untyped_to_json
 

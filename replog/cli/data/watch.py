@@ -15,7 +15,7 @@ from replog.errors import CommandFailed
 from replog.support.size_groups import change_groups
 lazy from replog.cli.support.log_records import print_records
 lazy from replog.client import Client, ClientOptions, WatchBatch, connect
-lazy from replog.client.data.json_log import LOG_MARK
+lazy from replog.operations.data.json_log import LOG_MARK
 
 _DECODED_BYTES_MAX: Final = 64 * 1024
 """How many bytes of rows one query sends to a node for decoding. A larger row is sent alone."""

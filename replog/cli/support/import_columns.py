@@ -7,8 +7,8 @@ from typing import Final
 
 import attrs
 
-from replog.client.data.data_reader import TableInfo
 from replog.errors import ConfigError
+from replog.operations.data.data_reader import TableInfo
 from replog.service.tools.json.csv_cells import Spelling
 from replog.service.tools.json.json_scalars import closest, shown
 from replog.service.tools.queries.import_check import Columns

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from replog.client.data.table_import import Findings
+from replog.operations.data.table_import import Findings
 from replog.service.tools.queries.import_check import Content
 
 _YEAR_LAST: Final = re.compile(r' *("?)([0-9]{1,2})([-/.])([0-9]{1,2})\3([0-9]{4})(?![0-9])')

@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from replog.client.data.table_import import Findings
 from replog.errors import ConfigError
+from replog.operations.data.table_import import Findings
 from replog.service.tools.json.csv_cells import CellStyle
 from replog.service.tools.json.json_scalars import shown
 from replog.service.tools.queries.import_check import Columns, Content

@@ -10,9 +10,9 @@ import trio
 from replog.cli_kit.console import shown_in_json
 from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.client import Client
-from replog.client.data.data_reader import DataReader
-from replog.client.data.json_log import JsonLogReader, JsonRecord, last_position, log_names
 from replog.errors import ConfigError, Unavailable
+from replog.operations.data.data_reader import DataReader
+from replog.operations.data.json_log import JsonLogReader, JsonRecord, last_position, log_names
 from replog.service.tools.json.cli_values import closest
 
 

@@ -17,8 +17,8 @@ import trio
 from replog.apply.repairs import GUARD_ETAG, RowImport, RowRepair, decode_repair
 from replog.apply.submission_format import Commands, MalformedSubmission, Repairs, decode_submission
 from replog.client import Client
-from replog.client.data.data_reader import DataReader
 from replog.errors import CommandFailed, ReplogError
+from replog.operations.data.data_reader import DataReader
 from replog.paxos.values import Batch, MalformedValue, decode_value
 from replog.service.calls.methods import decode_request
 from replog.service.tools.json.json_form import untyped_to_json

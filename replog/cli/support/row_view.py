@@ -5,7 +5,7 @@ import sys
 from typing import Any, Final
 
 from replog.cli_kit.console import shown_in_json
-from replog.client.data.data_reader import Row
+from replog.operations.data.data_reader import Row
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
 

@@ -17,7 +17,7 @@ import pytest
 import replog
 from replog.cli.app import build_app
 from replog.cli_kit import run
-from replog.client.data import repair
+from replog.operations.data import repair
 from replog.testing import Sandbox
 from tests.unit.cli.data.test_table_import import Client as ImportClient
 from tests.unit.client.core.test_load_shedder import CAPACITY_PER_S, outcomes

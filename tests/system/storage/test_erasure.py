@@ -24,9 +24,9 @@ from replog.backup.create import take_backup
 from replog.client import Client
 from replog.client.admin.file_compaction import ask_erasure_report
 from replog.client.admin.requests import ask_status
-from replog.client.data.data_reader import DataReader
 from replog.errors import Compacted
 from replog.local_cluster import LocalCluster
+from replog.operations.data.data_reader import DataReader
 from replog.paxos.values import Batch, decode_value
 from replog.storage.datadir.inspection import verify
 from tests.unit.cli.conftest import CommandResult, Replog, replog

@@ -10,14 +10,14 @@ import trio
 
 import replog
 import replog.blocking
-from replog.client.data.import_spool import open_spool
-from replog.client.data.repair import open_repairs
-from replog.client.data.table_import import ImportOptions
 from replog.client.exempt_calls import without_shedding
 from replog.gateway import Caller
 from replog.gateway.calls import Calls
 from replog.gateway.connection import ClusterConnection
 from replog.gateway.events import open_events
+from replog.operations.data.import_spool import open_spool
+from replog.operations.data.repair import open_repairs
+from replog.operations.data.table_import import ImportOptions
 from replog.recipes import KV, Log, Queue
 from tests.ports import reserved_ports
 from tests.unit.recipes.log_fixtures import ListStore, Note

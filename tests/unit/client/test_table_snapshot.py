@@ -9,7 +9,7 @@ import anyio.lowlevel
 import pytest
 
 import replog
-from replog.client.data.table_snapshot import snapshot_pages
+from replog.operations.data.table_snapshot import snapshot_pages
 from replog.testing import Sandbox
 
 

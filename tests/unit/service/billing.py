@@ -15,8 +15,8 @@ import replog
 from replog import testing
 from replog.apply.outcomes import Replies, SessionOpened
 from replog.apply.submission_format import OpenSession, Repairs
-from replog.client.data.data_reader import DataReader
-from replog.client.data.repair import RepairClient
+from replog.operations.data.data_reader import DataReader
+from replog.operations.data.repair import RepairClient
 from replog.recipes import KV, Locks, Queue
 
 

@@ -7,7 +7,7 @@ import pytest
 
 import replog
 from replog.apply.submission_format import MigrateStep, Reindex
-from replog.client.data.data_reader import RowFilter
+from replog.operations.data.data_reader import RowFilter
 from replog.service.tables import table_scan
 from replog.service.tables.index import Index
 from replog.service.versions import index_repair, migration

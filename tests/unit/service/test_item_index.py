@@ -12,7 +12,7 @@ import pytest
 import replog
 from replog.apply.execution.state_access import StagedState
 from replog.apply.submission_format import ActivateMachine, MigrateStep
-from replog.client.data.data_reader import RowFilter
+from replog.operations.data.data_reader import RowFilter
 from replog.service.tables.index import Index
 from replog.service.values import keys
 from replog.service.versions import migration

@@ -44,7 +44,7 @@ MUTANTS = (
     Mutant(
         "an import forgets a decimal comma of an earlier query",
         0,
-        (Change("client/data/table_import.py", "_has_comma |= marks", "_has_comma = marks"),),
+        (Change("operations/data/table_import.py", "_has_comma |= marks", "_has_comma = marks"),),
         tests=("tests/unit/cli/data/test_import_evidence.py",),
     ),
 )

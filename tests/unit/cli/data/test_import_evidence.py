@@ -10,7 +10,7 @@ from typing import Any, NotRequired, TypedDict
 import pytest
 
 from replog.cli.support import import_dates
-from replog.client.data import table_import
+from replog.operations.data import table_import
 from replog.service.tools.queries.import_check import AskImport
 
 from .test_table_import import Import, record, service, state_of

@@ -14,7 +14,7 @@ import attrs
 import pydantic
 import pytest
 
-from replog.client.data.table_import import TableImport
+from replog.operations.data.table_import import TableImport
 from replog.service.tools.json import csv_cells
 from replog.service.tools.queries import import_check
 

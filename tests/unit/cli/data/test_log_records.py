@@ -22,9 +22,9 @@ from replog.cli.data.watch import watch
 from replog.cli.support import log_appender, payloads
 from replog.cli.support.log_records import print_records
 from replog.cli_kit.runner import cause_of
-from replog.client.data.json_log import JsonLogReader, ReadRejected
 from replog.gateway.events import LogEvents
 from replog.gateway.problems import Problem
+from replog.operations.data.json_log import JsonLogReader, ReadRejected
 from replog.recipes import Log
 from replog.support.text_file_decoding import TextError
 from replog.testing.async_client import AsyncSandboxClient
@@ -161,7 +161,7 @@ def test_the_input_keeps_its_types_across_an_activation(shell):
 @pytest.mark.slow
 @pytest.mark.parametrize("trimmed", [0, 9, 14])
 def test_tail_selects_like_a_slice(shell, monkeypatch, trimmed):
-    monkeypatch.setattr("replog.client.data.json_log.READ_RECORDS_MAX", 4)
+    monkeypatch.setattr("replog.operations.data.json_log.READ_RECORDS_MAX", 4)
     shell.sandbox.call(App.numbers.extend, numbers := list(range(1, 15)))
     cursors = [record.cursor for record in shell.sandbox.call(App.numbers.read)]
     shell.sandbox.call(App.numbers.trim, trimmed)

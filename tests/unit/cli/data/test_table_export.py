@@ -11,8 +11,8 @@ import anyio.lowlevel
 import pytest
 
 from replog.cli.support.export_formats import header_lines, row_lines
-from replog.client.data.table_snapshot import SnapshotPage
 from replog.errors import Unavailable
+from replog.operations.data.table_snapshot import SnapshotPage
 from tests.unit.cli.conftest import Replog
 
 

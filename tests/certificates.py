@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from replog.net.tls.credentials import FOLDER_FILES
-from replog.pki.ca import Authority
+from replog.operations.pki.ca import Authority
 
 BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 CLIENTS_ONLY = (ExtendedKeyUsageOID.CLIENT_AUTH,)

@@ -31,7 +31,7 @@ from pathlib import Path
 
 _LIBRARIES = ("anyio._backends._trio", "rich.markdown", "rich.table", "structlog")
 _PACKAGES = ("replog", "shop_sm")
-_LEFT_OUT = ("replog.gateway", "replog.pki", "replog.pytest_plugin", "replog.sim", "shop_sm.web")
+_LEFT_OUT = ("replog.gateway", "replog.operations.pki", "replog.pytest_plugin", "replog.sim", "shop_sm.web")
 """Few commands need these packages, and every fork would pay for their memory."""
 _MACHINES = (
     "shop_sm",

@@ -8,9 +8,9 @@ import attrs
 
 from replog.client import TlsOptions
 from replog.joining import load_authority_class
-from replog.pki.ca_directory import KEY_FILE
+from replog.operations.pki.ca_directory import KEY_FILE
 from replog.support.file_status import exists
-lazy from replog.pki.ca import Authority
+lazy from replog.operations.pki.ca import Authority
 
 from .workdir import CLUSTER_ID_FILE
 

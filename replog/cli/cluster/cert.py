@@ -28,8 +28,7 @@ from replog.joining.membership_changes import labelled
 from replog.net.tls.certificate import ChainLink
 from replog.net.tls.chain import WARNING_MAX, Chain
 from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
-from replog.paxos.member_labels import is_label
-from replog.pki.ca_directory import (
+from replog.operations.pki.ca_directory import (
     AUTHORITY_DAYS,
     HOLDER_DAYS,
     IssuedCertificate,
@@ -38,6 +37,7 @@ from replog.pki.ca_directory import (
     holders,
     problem_of,
 )
+from replog.paxos.member_labels import is_label
 from replog.wire.status import format_span
 
 Days = Annotated[WholeNumber, Parameter(name="--days", help="Validity period in days.")]

@@ -13,7 +13,7 @@ from replog import NodeStatus, connect
 from replog.client import ask_status
 from replog.errors import NotAllowed, ReplogError
 from replog.net.tls.credentials import TLS_OFF, TlsOptions
-from replog.pki.ca import Authority
+from replog.operations.pki.ca import Authority
 from tests.system.processes.load import ASKED_AT_ONCE, MACHINE, Load
 from tests.system.processes.namespaces import PORT, address
 

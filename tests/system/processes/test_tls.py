@@ -11,7 +11,7 @@ from attrs import evolve
 
 from replog import LocalCluster, TlsOptions, connect, local_cluster
 from replog.errors import Unavailable
-from replog.pki.ca import Authority
+from replog.operations.pki.ca import Authority
 
 from .load import DEADLINE_S, MACHINE, check, load, node_log_lines
 

@@ -24,7 +24,7 @@ from replog.net.link import Link, LinkClosed, Untrusted
 from replog.net.memory_budget import MemoryBudget
 from replog.net.tls.channel import RECORDS_AT_ONCE_MAX, Records, TlsError, TlsSocket
 from replog.net.tls.credentials import Credentials, TlsOptions
-from replog.pki.ca import Authority
+from replog.operations.pki.ca import Authority
 from replog.wire.client_messages import Ping, Pong, QueryAnswers
 from replog.wire.codec import Kind, encode_frame
 from tests.certificates import cluster_certificates

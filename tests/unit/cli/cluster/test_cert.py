@@ -161,7 +161,7 @@ def test_issuing_without_cryptography_says_how_to_install_it(
     certs: Path, replog: Replog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Issuing certificates needs the ``cryptography`` package, but checking them does not."""
-    monkeypatch.delitem(sys.modules, "replog.pki.ca")
+    monkeypatch.delitem(sys.modules, "replog.operations.pki.ca")
     monkeypatch.setitem(sys.modules, "cryptography", None)
     done = replog("cert", "node", certs, "n3")
     assert (done.code, "pip install 'replog[tls]'" in done.err) == (2, True)

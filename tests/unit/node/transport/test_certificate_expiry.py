@@ -26,7 +26,7 @@ from replog.node.monitoring.metrics import METRICS, Scrape
 from replog.node.transport import certificate_reloader, overdue_clients
 from replog.node.transport.certificate_reloader import CertificateReloader
 from replog.node.transport.overdue_clients import OverdueClients
-from replog.pki.ca import Authority
+from replog.operations.pki.ca import Authority
 from replog.wire.addresses import split_address
 from replog.wire.codec import Kind
 from tests.certificates import DAY, cluster_certificates, forge

@@ -15,10 +15,10 @@ import trio
 
 from replog.apply.outcomes import Replies, SequenceGap, SessionOpened, SubmissionRefused
 from replog.apply.submission_format import Commands, OpenSession, session_key
-from replog.joining import load_authority_class
 from replog.net.dial import dial
 from replog.net.link import Link
 from replog.net.tls.credentials import credentials_of
+from replog.operations.joining import load_authority_class
 from replog.wire.client_messages import Submit
 from replog.wire.codec import Kind, decode_payload, encode_frame
 

@@ -7,7 +7,7 @@ from typing import Final
 import attrs
 
 from replog.client import TlsOptions
-from replog.joining import load_authority_class
+from replog.operations.joining import load_authority_class
 from replog.operations.pki.ca_directory import KEY_FILE
 from replog.support.file_status import exists
 lazy from replog.operations.pki.ca import Authority

@@ -20,8 +20,14 @@ import anyio
 from replog.client import Client, ClientOptions, TlsOptions, ask_status, connect
 from replog.config import environment_variables
 from replog.errors import ReplogError, Unavailable
-from replog.joining import join_directory
-from replog.joining.membership_changes import promoting, removing, seconds_left, submit_change, wait_until_retired
+from replog.operations.joining import join_directory
+from replog.operations.joining.membership_changes import (
+    promoting,
+    removing,
+    seconds_left,
+    submit_change,
+    wait_until_retired,
+)
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.membership import Membership
 from replog.ports import free_ports, is_free

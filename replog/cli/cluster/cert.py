@@ -23,11 +23,11 @@ from replog.cli_kit.printing import (
 )
 from replog.client import Members, connect
 from replog.errors import ConfigError, ReplogError
-from replog.joining import load_authority_class
-from replog.joining.membership_changes import labelled
 from replog.net.tls.certificate import ChainLink
 from replog.net.tls.chain import WARNING_MAX, Chain
 from replog.net.tls.credentials import FOLDER_FILES, FOLDER_VARIABLE
+from replog.operations.joining import load_authority_class
+from replog.operations.joining.membership_changes import labelled
 from replog.operations.pki.ca_directory import (
     AUTHORITY_DAYS,
     HOLDER_DAYS,

@@ -15,6 +15,7 @@ from .recorded_interface import ReleaseInterface, describe_release, read_interfa
 from .releases import PREVIOUS, TODAY, Release, Tree
 
 ANNOUNCED_REMOVALS = (
+    r"module replog\.joining: removed",
     r"flag replog serve --record(-contents|-bytes-max)?: removed",
     r"flag replog sim --(replay-record|replicas|membership): removed",
     r"json `replog sim .*` \[\]\.(elections|slots_chosen|reads_linearizable|reads_stale): removed",

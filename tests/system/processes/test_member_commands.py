@@ -13,7 +13,7 @@ import trio
 from replog import LocalCluster, local_cluster
 from replog.config import config_from_environment
 from replog.errors import ChangeRefused
-from replog.joining.membership_changes import adding, removing, submit_change
+from replog.operations.joining.membership_changes import adding, removing, submit_change
 from replog.storage.datadir.layout import IDENTITY_FILE
 from replog.storage.log.records import PROMISE_KEY
 from tests.polling import eventually

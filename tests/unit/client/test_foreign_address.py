@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from replog.errors import Unavailable
-from replog.joining import membership_changes
+from replog.operations.joining import membership_changes
 
 OWN = {"node": "n1", "cluster_id": "aa", "genesis": "01"}
 

@@ -14,8 +14,14 @@ import trio
 from replog.client import Client, ClientOptions, Members
 from replog.client.core.reads import AdminRequest
 from replog.errors import ChangeRefused, OutcomeUnknown, Unavailable
-from replog.joining import join_directory, membership_changes
-from replog.joining.membership_changes import PlannedChange, moving, removing, submit_change, wait_until_retired
+from replog.operations.joining import join_directory, membership_changes
+from replog.operations.joining.membership_changes import (
+    PlannedChange,
+    moving,
+    removing,
+    submit_change,
+    wait_until_retired,
+)
 from replog.wire.client_messages import ChangeMembersAnswer, ChangeMembersRequest, Status, StatusRequest
 from replog.wire.status import NodeStatus, encode_status
 

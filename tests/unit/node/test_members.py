@@ -11,8 +11,8 @@ import trio
 
 from replog.client import Client, Members, decode_entry
 from replog.errors import ChangeRefused, MemberRemoved, Refused
-from replog.joining import join_directory, rejoin_directory
 from replog.node.interface.events import ChangeMembers
+from replog.operations.joining import join_directory, rejoin_directory
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member
 from tests.polling import eventually

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from replog.joining import join_directory
 from replog.node.driver.peer_handler import PeerHandler
 from replog.node.driver.peer_sender import PeerSender
 from replog.node.interface.events import ChangeMembers
+from replog.operations.joining import join_directory
 from replog.paxos.effects import NoChange
 
 from .in_process_cluster import DEADLINE_S, running_cluster

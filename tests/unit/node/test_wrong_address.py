@@ -8,8 +8,8 @@ import trio
 
 import replog
 from replog.cli.cluster import join, member
-from replog.joining import join_directory
 from replog.node.disk_guards.wiped_disk_detector import WipedDiskDetector
+from replog.operations.joining import join_directory
 from tests.polling import eventually
 from tests.ports import reserved_ports
 

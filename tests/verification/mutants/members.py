@@ -267,7 +267,7 @@ MUTANTS = (
     Mutant(
         "a joining node whose change was reported lost does not check whether it was added",
         0,
-        (Change("joining/join.py", "if members.incarnations.get(name) != incarnation:", "if True:"),),
+        (Change("operations/joining/join.py", "if members.incarnations.get(name) != incarnation:", "if True:"),),
         tests=("tests/unit/node/test_members.py",),
     ),
     Mutant(

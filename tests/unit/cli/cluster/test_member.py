@@ -12,7 +12,7 @@ from replog.cli.cluster.member import print_change
 from replog.cli.support.catch_up_wait import Deadline, ask_members
 from replog.client import Client, Members
 from replog.errors import ConfigError, Refused, Unavailable
-from replog.joining.membership_changes import PlannedChange, adding, check_vacant, moving, replacing
+from replog.operations.joining.membership_changes import PlannedChange, adding, check_vacant, moving, replacing
 from tests.unit.cli.conftest import Replog
 from tests.unit.cli.fake_nodes import fake_cluster
 

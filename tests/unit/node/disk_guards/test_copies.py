@@ -12,11 +12,11 @@ from structlog.testing import capture_logs
 import replog
 from replog.embedding import copy_check, runner
 from replog.errors import MemberRemoved, Refused
-from replog.joining import join_directory, rejoin_directory
-from replog.joining.membership_changes import replacing, submit_change
 from replog.net.tls.credentials import TLS_OFF, TlsOptions
 from replog.node.disk_guards.copy_guard import occupant_at
 from replog.node.interface.authorization import USUAL_RULES
+from replog.operations.joining import join_directory, rejoin_directory
+from replog.operations.joining.membership_changes import replacing, submit_change
 from replog.storage.datadir.copy_mark import COPY_MARK_FILE
 from replog.storage.datadir.layout import write_origin
 from replog.wire.codec import Hello

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 import replog
 from replog.cli.cluster.status import exit_code
 from replog.client.admin.status_poll import _PollResult, _separate_namesakes, survey
-from replog.joining import join_directory
 from replog.net.rpc import ask
+from replog.operations.joining import join_directory
 from replog.paxos.ballot import NodeId
 from replog.paxos.cluster_identity import NEVER_JOINED, Lineage
 from replog.paxos.membership import Membership

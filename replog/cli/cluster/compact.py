@@ -21,7 +21,7 @@ from replog.client.admin.file_compaction import CompactionResult, compact_node
 from replog.client.admin.requests import ask_cluster
 from replog.errors import ConfigError, Refused
 from replog.wire.status import NodeStatus
-lazy from replog.backup.offline_compaction import compact_directory
+lazy from replog.operations.backup.offline_compaction import compact_directory
 lazy from replog.storage.datadir.ownership import ownership_warnings
 
 

@@ -26,8 +26,8 @@ from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError, Refused
 from replog.paxos.ballot import Slot
-lazy from replog.backup.bisection import Bisection, Culprit, invariant_names
-lazy from replog.backup.write_journal import journaled_replay
+lazy from replog.operations.backup.bisection import Bisection, Culprit, invariant_names
+lazy from replog.operations.backup.write_journal import journaled_replay
 lazy from replog.service.tools.replay.stored_values import StoredValues
 
 _SHOWN_MAX = 10

@@ -25,7 +25,7 @@ from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import AsJson
 from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.cli_kit.signals import cleaning_up_on_termination
-lazy from replog.backup.write_journal import journaled_replay
+lazy from replog.operations.backup.write_journal import journaled_replay
 lazy from replog.service.tools.replay.stored_values import StoredValues
 
 

@@ -23,7 +23,9 @@ from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment
-lazy from replog.backup.disaster_recovery import (
+lazy from replog.config import load_with_origins
+lazy from replog.node.settings import ReplicaConfig
+lazy from replog.operations.backup.disaster_recovery import (
     RecoveryPlan,
     make_plan,
     read_plan,
@@ -31,8 +33,6 @@ lazy from replog.backup.disaster_recovery import (
     verify_recovered,
     write_plan,
 )
-lazy from replog.config import load_with_origins
-lazy from replog.node.settings import ReplicaConfig
 lazy from replog.storage.datadir.ownership import ownership_warnings
 
 PlanFile = Annotated[Path, Parameter(metavar="PLAN")]

@@ -16,9 +16,9 @@ from replog.cli_kit.options import DEV_ENDPOINTS, Endpoints
 from replog.cli_kit.printing import print_line, print_note, warn
 from replog.errors import Refused, Unavailable
 from replog.wire.status import format_moment
-lazy from replog.backup.cluster_log import with_cluster_log
-lazy from replog.backup.replay_source import ReplaySource, stored_source
-lazy from replog.backup.write_journal import Span, Step
+lazy from replog.operations.backup.cluster_log import with_cluster_log
+lazy from replog.operations.backup.replay_source import ReplaySource, stored_source
+lazy from replog.operations.backup.write_journal import Span, Step
 lazy from replog.service.tools.replay.stored_values import StoredValues
 lazy from replog.storage.datadir.scratch import scratch_folder
 

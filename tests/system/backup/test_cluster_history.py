@@ -9,10 +9,10 @@ import trio
 from attrs import evolve
 
 from replog import local_cluster
-from replog.backup.cluster_log import _newest, with_cluster_log
-from replog.backup.create import take_backup
-from replog.backup.replay_source import ReplaySource
 from replog.errors import Refused
+from replog.operations.backup.cluster_log import _newest, with_cluster_log
+from replog.operations.backup.create import take_backup
+from replog.operations.backup.replay_source import ReplaySource
 from tests.system.backup.test_archiver import archived
 from tests.unit.backup.billing import Billing
 from tests.unit.cli.conftest import CommandResult, Replog, replog

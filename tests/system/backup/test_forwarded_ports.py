@@ -4,11 +4,11 @@ import pytest
 import trio
 
 from replog import ask_status, local_cluster
-from replog.backup.archiver import ArchiveOptions, Archiver
-from replog.backup.cluster_log import with_cluster_log
-from replog.backup.create import take_backup
-from replog.backup.replay_source import ReplaySource
 from replog.net import rpc
+from replog.operations.backup.archiver import ArchiveOptions, Archiver
+from replog.operations.backup.cluster_log import with_cluster_log
+from replog.operations.backup.create import take_backup
+from replog.operations.backup.replay_source import ReplaySource
 from tests.system.processes.load import DEADLINE_S, MACHINE, STABLE_LEADER
 from tests.unit.cli.conftest import replog
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.node_state_restore import install_backup
 from replog.errors import Refused
+from replog.operations.backup.node_state_restore import install_backup
 from tests.system.storage.helpers import small_disk
 from tests.unit.backup.sample_backups import sample_history
 from tests.unit.backup.test_install import backup, logged

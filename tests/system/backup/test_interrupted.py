@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.restore import restore_backup
-from replog.backup.segment_file import SegmentWriter, read_segment
 from replog.errors import Refused
+from replog.operations.backup.restore import restore_backup
+from replog.operations.backup.segment_file import SegmentWriter, read_segment
 from replog.paxos.ballot import NodeId, Slot
 from replog.storage.datadir.layout import open_directory
 from replog.storage.state.backup_file import BackupFile

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from replog import Client, LocalCluster, connect, local_cluster
-from replog.backup.create import take_backup
-from replog.backup.restore import restore_backup
 from replog.errors import ClusterReplaced, IdempotencyConflict, OutcomeUnknown, Refused, ReplogError
 from replog.local_cluster.workdir import CLUSTER_ID_FILE
+from replog.operations.backup.create import take_backup
+from replog.operations.backup.restore import restore_backup
 from replog.paxos.ballot import NodeId
 from tests.ports import base_port
 from tests.system.processes.load import CALLERS, DEADLINE_S, MACHINE, Load, check, load, settled, status_of

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from replog.backup.shipping import run_shipping_command
+from replog.operations.backup.shipping import run_shipping_command
 
 PATIENT_S = 60.0
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from replog.backup.disaster_recovery import OpenSlot
+from replog.operations.backup.disaster_recovery import OpenSlot
 from tests.repository.test_layers import PUBLIC as PUBLIC_LAYERS
 
 from .datasets import Expected, check_state

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from replog import connect
-from replog.backup.archive_listing import list_archive
+from replog.operations.backup.archive_listing import list_archive
 from replog.recipes import Store
 
 from .conftest import Run

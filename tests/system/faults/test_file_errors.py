@@ -24,7 +24,7 @@ import pytest
 
 import replog
 import replog.blocking
-from replog.backup import BackupFile
+from replog.operations.backup import BackupFile
 from replog.recipes import Store
 from replog.storage.datadir.copy_mark import mark_as_copy
 from replog.storage.datadir.inspection import verify

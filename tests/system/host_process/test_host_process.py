@@ -86,7 +86,7 @@ def test_importing_and_using_the_library_changes_no_module_and_no_setting(tmp_pa
                 if callable(old.get(key)) and not key.startswith("_"):
                     assert value is old[key], (name, key)
 
-    import replog, replog.backup, replog.blocking, replog.sim
+    import replog, replog.operations.backup, replog.blocking, replog.sim
     for name in replog.__all__:
         getattr(replog, name)
     check()

@@ -15,8 +15,8 @@ import pytest
 import trio
 
 import replog
-from replog.backup.create import take_backup
 from replog.local_cluster.cluster import replica_environment
+from replog.operations.backup.create import take_backup
 from replog.paxos.membership import Membership
 from replog.storage.datadir.layout import format_directory
 from tests.polling import wait_until

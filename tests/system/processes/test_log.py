@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from replog import ClientOptions, ReplicaConfig, blocking, local_cluster, open_replica
-from replog.backup.create import take_backup
+from replog.operations.backup.create import take_backup
 from replog.recipes import HistoryReplaced, ResultLost
 from tests.ports import reserved_ports
 from tests.system.storage.test_erasure import kill_and_start, places, runner

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from replog import LocalCluster, connect, local_cluster
-from replog.backup.disaster_recovery import make_plan
 from replog.client import ask_query, ask_status
 from replog.errors import Refused, ReplogError, SetBack, Unavailable
+from replog.operations.backup.disaster_recovery import make_plan
 from replog.operations.joining import rejoin_directory
 from replog.ports import held
 from replog.storage.datadir.layout import ORIGIN_FILE

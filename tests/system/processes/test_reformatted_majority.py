@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from replog import LocalCluster, connect, local_cluster
-from replog.backup.create import take_backup
 from replog.cli.cluster.status import exit_code
 from replog.client.admin.status_poll import poll_cluster, survey
+from replog.operations.backup.create import take_backup
 from replog.storage.datadir.inspection import is_sound
 from replog.storage.datadir.layout import format_directory, read_identity
 from replog.wire.status import NodeStatus

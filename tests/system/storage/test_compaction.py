@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from replog.backup.offline_compaction import compact_directory
 from replog.errors import StorageFull
+from replog.operations.backup.offline_compaction import compact_directory
 from replog.storage.datadir.layout import open_directory
 from replog.storage.log.space import LogLimits
 from replog.storage.state.lmdb_store import LmdbStateStore

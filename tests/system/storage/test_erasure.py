@@ -19,13 +19,13 @@ import trio
 from replog import local_cluster
 from replog.apply.deltas.delta import decompress
 from replog.apply.deltas.parts import Joiner
-from replog.backup.archiver import ArchiveOptions, Archiver, Segment
-from replog.backup.create import take_backup
 from replog.client import Client
 from replog.client.admin.file_compaction import ask_erasure_report
 from replog.client.admin.requests import ask_status
 from replog.errors import Compacted
 from replog.local_cluster import LocalCluster
+from replog.operations.backup.archiver import ArchiveOptions, Archiver, Segment
+from replog.operations.backup.create import take_backup
 from replog.operations.data.data_reader import DataReader
 from replog.paxos.values import Batch, decode_value
 from replog.storage.datadir.inspection import verify

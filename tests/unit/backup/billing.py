@@ -13,7 +13,7 @@ import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.submission_format import ActivateMachine, Commands, FoundCluster, MigrateStep
-from replog.backup.segment_file import Segment, SegmentWriter
+from replog.operations.backup.segment_file import Segment, SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.service.calls.method_lookup import method_of
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from replog import StateMachine
-from replog.backup import result_comparison
+from replog.operations.backup import result_comparison
 from tests.system.faults.directories import quick_path
 
 from .billing import Log

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.restore import Restored, RestoreTarget, restore_backup
-from replog.backup.segment_file import SegmentWriter
 from replog.errors import Refused
+from replog.operations.backup.restore import Restored, RestoreTarget, restore_backup
+from replog.operations.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.values import Batch, encode_value
 from tests.unit.node.machines import Ledger

@@ -7,13 +7,13 @@ import shutil
 import pytest
 import trio
 
-from replog.backup import archive_listing, archive_resolver, archiver
-from replog.backup.archive_listing import list_archive
-from replog.backup.archive_resolver import check_archive
-from replog.backup.archiver import ArchiveOptions, Archiver
-from replog.backup.replay_source import stored_source
-from replog.backup.segment_file import damage_of, read_segment_header
 from replog.errors import Damaged
+from replog.operations.backup import archive_listing, archive_resolver, archiver
+from replog.operations.backup.archive_listing import list_archive
+from replog.operations.backup.archive_resolver import check_archive
+from replog.operations.backup.archiver import ArchiveOptions, Archiver
+from replog.operations.backup.replay_source import stored_source
+from replog.operations.backup.segment_file import damage_of, read_segment_header
 
 from .test_archive_resolver import folder, logs, restore
 from .untidy_archives import tear

@@ -14,16 +14,16 @@ import pytest
 from replog.apply import offline_replay
 from replog.apply.deploys.versions import VERIFIED_RESULTS
 from replog.apply.submission_format import Certificate, FoundCluster
-from replog.backup import segment_file
-from replog.backup.archive_listing import ArchiveListing, list_archive
-from replog.backup.archive_resolver import ArchiveResolver, check_archive
-from replog.backup.archive_retention import plan_expiry
-from replog.backup.idle_mark import IdleMark, write_idle_mark
-from replog.backup.replay_source import stored_source
-from replog.backup.restore import RestoreTarget, restore_backup
-from replog.backup.retention import Verifier, list_backups
-from replog.backup.segment_file import Segment, SegmentFacts, SegmentWriter
 from replog.errors import Damaged, Refused
+from replog.operations.backup import segment_file
+from replog.operations.backup.archive_listing import ArchiveListing, list_archive
+from replog.operations.backup.archive_resolver import ArchiveResolver, check_archive
+from replog.operations.backup.archive_retention import plan_expiry
+from replog.operations.backup.idle_mark import IdleMark, write_idle_mark
+from replog.operations.backup.replay_source import stored_source
+from replog.operations.backup.restore import RestoreTarget, restore_backup
+from replog.operations.backup.retention import Verifier, list_backups
+from replog.operations.backup.segment_file import Segment, SegmentFacts, SegmentWriter
 from tests.call_counts import count_lines
 from tests.unit.cli.conftest import replog
 from tests.unit.node.machines import Ledger
@@ -244,7 +244,7 @@ def test_chains_without_a_digest_are_refused_at_once_until_trusted(logs, folder,
     for first, end in pairwise([*firsts, 31]):
         logs.own.write(folder, first, end - 1, has_digests=False)
     with monkeypatch.context() as patch:
-        patch.delattr("replog.backup.restore.load_into")
+        patch.delattr("replog.operations.backup.restore.load_into")
         with pytest.raises(Refused) as raised:
             restore()
     chains = advised_chains(raised.value)
@@ -385,7 +385,7 @@ def test_a_time_after_the_archives_end_is_refused_before_the_replay(logs, folder
     assert restore(time_ms=end_ms).stood.applied_through == 20
     text, restored = refusal(restore, time_ms=end_ms + late_ms)
     assert ("before the requested time" in text, restored.stood.applied_through) == (True, 20)
-    monkeypatch.delattr("replog.backup.restore._replay_archive")
+    monkeypatch.delattr("replog.operations.backup.restore._replay_archive")
     with pytest.raises(Refused):
         restore(time_ms=end_ms + late_ms)
 

@@ -13,13 +13,13 @@ import attrs
 import msgspec
 import pytest
 
-from replog.backup import archive_listing, archive_retention, retention
-from replog.backup.archive_listing import list_archive
-from replog.backup.archive_retention import UPLOAD_MARK, needed_for_window
-from replog.backup.restore import RestoreTarget, restore_backup
-from replog.backup.retention import StoredBackup, Verifier, parse_keep, place_of, surplus
-from replog.backup.segment_file import PARTIAL_NAME, read_segment_header
 from replog.errors import Damaged, Refused
+from replog.operations.backup import archive_listing, archive_retention, retention
+from replog.operations.backup.archive_listing import list_archive
+from replog.operations.backup.archive_retention import UPLOAD_MARK, needed_for_window
+from replog.operations.backup.restore import RestoreTarget, restore_backup
+from replog.operations.backup.retention import StoredBackup, Verifier, parse_keep, place_of, surplus
+from replog.operations.backup.segment_file import PARTIAL_NAME, read_segment_header
 from replog.storage.files.header import encode_page
 from replog.storage.state.backup_file import BackupFile
 from tests.unit.cli.conftest import replog

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from replog.backup import create
-from replog.backup.archiver import ArchiveOptions, Archiver
-from replog.backup.create import take_backup
 from replog.client.admin import requests
 from replog.errors import Unavailable
+from replog.operations.backup import create
+from replog.operations.backup.archiver import ArchiveOptions, Archiver
+from replog.operations.backup.create import take_backup
 from replog.wire.client_messages import StatePiece
 from tests.unit.cli.fake_nodes import fake_cluster
 

@@ -8,9 +8,9 @@ import pytest
 from crc32c import crc32c
 
 from replog.apply.metadata import read_meta
-from replog.backup.node_state_restore import install_backup
 from replog.errors import Damaged, Refused
 from replog.node.driver.startup_reconciliation import reconcile
+from replog.operations.backup.node_state_restore import install_backup
 from replog.paxos.ballot import Ballot, NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Member, Membership

@@ -20,11 +20,11 @@ from replog.apply.metadata import read_meta
 from replog.apply.offline_replay import Diverged
 from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import ActivateCluster, Erase, Switch
-from replog.backup.archive_listing import list_archive
-from replog.backup.archiver import ArchiveOptions, Archiver
-from replog.backup.disaster_recovery import make_plan, recover
-from replog.backup.restore import Restored, RestoreTarget, restore_backup
 from replog.errors import ConfigError, Refused, SchemaChanged
+from replog.operations.backup.archive_listing import list_archive
+from replog.operations.backup.archiver import ArchiveOptions, Archiver
+from replog.operations.backup.disaster_recovery import make_plan, recover
+from replog.operations.backup.restore import Restored, RestoreTarget, restore_backup
 from replog.paxos.effects import LogWrite
 from replog.paxos.messages import AcceptedSlot
 from replog.paxos.values import NO_OP, Batch, encode_value, stamp_of

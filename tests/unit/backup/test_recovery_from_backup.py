@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from replog.apply.sessions.session_table import SessionOptions
-from replog.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.errors import Damaged, Refused
+from replog.operations.backup.disaster_recovery import make_plan, recover, verify_recovered
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.cluster_fingerprint_file import GENESIS_FILE, note_genesis
 from replog.storage.datadir.inspection import read_genesis_of

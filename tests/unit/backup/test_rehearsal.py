@@ -11,7 +11,7 @@ import pytest
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import PROCESS_VARIABLES
 from replog.apply.submission_format import ActivateCluster, Certificate
-from replog.backup.segment_file import SegmentWriter
+from replog.operations.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.state_machine import Command, State
 from shop_sm import Shop

@@ -14,7 +14,7 @@ import pytest
 import time_machine
 
 import replog
-from replog.backup.upgrade_rehearsal import Rehearsal, rehearse
+from replog.operations.backup.upgrade_rehearsal import Rehearsal, rehearse
 
 from .billing import Log, call
 from .sample_backups import MADE_AT_MS

@@ -2,10 +2,10 @@
 
 import pytest
 
-from replog.backup.replay_source import stored_source
-from replog.backup.upgrade_rehearsal import rehearse
-from replog.backup.write_journal import journaled_replay
 from replog.errors import Refused
+from replog.operations.backup.replay_source import stored_source
+from replog.operations.backup.upgrade_rehearsal import rehearse
+from replog.operations.backup.write_journal import journaled_replay
 from tests.unit.node.machines import Ledger
 
 from .untidy_archives import KnownLog

@@ -9,9 +9,9 @@ from pathlib import Path
 import attrs
 import pytest
 
-from replog.backup import retention
-from replog.backup.retention import StoredBackup, list_backups, parse_keep, partial_of, place_of, surplus
 from replog.errors import ConfigError
+from replog.operations.backup import retention
+from replog.operations.backup.retention import StoredBackup, list_backups, parse_keep, partial_of, place_of, surplus
 
 from .sample_backups import sample_history, save
 

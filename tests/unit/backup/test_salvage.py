@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from crc32c import crc32c
 
-from replog.backup.disaster_recovery import make_plan
-from replog.backup.surviving_data_scan import survey
 from replog.errors import Refused
+from replog.operations.backup.disaster_recovery import make_plan
+from replog.operations.backup.surviving_data_scan import survey
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.effects import LogWrite
 from replog.paxos.membership import Membership

@@ -11,9 +11,9 @@ from replog.apply.applier import Applier
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.apply.offline_replay import Diverged
 from replog.apply.submission_format import ActivateCluster, Tick
-from replog.backup.restore import RestoreTarget, check_backup, restore_backup
-from replog.backup.segment_file import SegmentWriter
 from replog.errors import Damaged, Refused, UnsupportedVersion
+from replog.operations.backup.restore import RestoreTarget, check_backup, restore_backup
+from replog.operations.backup.segment_file import SegmentWriter
 from replog.paxos.values import stamp_of
 from replog.storage.datadir.layout import UNFINISHED_RESTORE_FILE, refuse_unstartable
 from tests.unit.node.machines import Ledger

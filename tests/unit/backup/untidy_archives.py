@@ -5,7 +5,7 @@ import random
 from dataclasses import dataclass
 from pathlib import Path
 
-from replog.backup.segment_file import Segment, SegmentWriter
+from replog.operations.backup.segment_file import Segment, SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.paxos.values import NO_OP
 from replog.storage.files.header import PAGE_BYTES

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.offline_compaction import compact_directory
 from replog.errors import Damaged, Refused
+from replog.operations.backup.offline_compaction import compact_directory
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.storage.datadir.inspection import verify

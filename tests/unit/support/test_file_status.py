@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.archive_listing import find_ignored
+from replog.operations.backup.archive_listing import find_ignored
 from replog.support import file_status
 
 TESTS = ("exists", "is_file", "is_dir", "is_fifo", "is_symlink")

@@ -46,14 +46,14 @@ MUTANTS = (
     ),
     _mutant(
         "a rehearsal runs a call with its blanks",
-        "backup/batch_rerun.py",
+        "operations/backup/batch_rerun.py",
         " or command.offset in self.blanked",
         "",
         REHEARSAL,
     ),
     _mutant(
         "a rehearsal misses the timers of a blanked call",
-        "backup/batch_rerun.py",
+        "operations/backup/batch_rerun.py",
         "bool(self.blanked and self.logged.timers)",
         "False",
         REHEARSAL,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.disaster_recovery import RecoveryPlan, write_plan
+from replog.operations.backup.disaster_recovery import RecoveryPlan, write_plan
 from replog.paxos.ballot import Slot
 
 FOUND = "the one of this folder was found"

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup.segment_file import SegmentWriter
 from replog.cli.data.archive import _print_segment
+from replog.operations.backup.segment_file import SegmentWriter
 from replog.paxos.ballot import Slot
 from replog.storage.datadir.layout import DirectoryLock
 from tests.unit.cli.conftest import Replog

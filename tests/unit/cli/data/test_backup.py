@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.backup import BackupFile
-from replog.backup.retention import place_of
 from replog.errors import Damaged
+from replog.operations.backup import BackupFile
+from replog.operations.backup.retention import place_of
 from replog.storage.datadir.layout import read_identity
 from tests.system.faults.directories import quick_path
 from tests.unit.backup.sample_backups import MADE_AT_MS, sample_history, save
@@ -75,7 +75,7 @@ def test_verify_does_not_take_a_briefly_unreadable_backup_for_the_newest(
             raise error
         return BackupFile(path)
 
-    monkeypatch.setattr("replog.backup.retention.BackupFile", open_backup)
+    monkeypatch.setattr("replog.operations.backup.retention.BackupFile", open_backup)
     done = replog("backup", "verify", shelf)
     assert (done.code, reason in done.err) == (4, True)
 

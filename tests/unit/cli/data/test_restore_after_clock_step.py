@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from replog.backup.segment_file import SegmentWriter
+from replog.operations.backup.segment_file import SegmentWriter
 from tests.unit.backup.sample_backups import CLUSTER, ReplicaHistory, save
 
 NOW = datetime.now(UTC)

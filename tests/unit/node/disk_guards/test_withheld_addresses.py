@@ -7,13 +7,13 @@ import attrs
 import pytest
 import trio
 
-from replog.backup.archiver import ArchiveOptions, Archiver
 from replog.client.admin.requests import ask_statuses
 from replog.client.admin.status_poll import poll_cluster
 from replog.client.admin.upgrade import _LeaderFinder
 from replog.client.core.endpoints import Endpoints
 from replog.node.driver.driver import on_notice
 from replog.node.monitoring.status_provider import AdminSource
+from replog.operations.backup.archiver import ArchiveOptions, Archiver
 from replog.paxos.effects import Notice, NoticeKind
 from replog.wire.upgrade_messages import UpgradeRequest
 from tests.polling import eventually

@@ -21,10 +21,6 @@ from replog.apply.applier import Applier
 from replog.apply.metadata import Meta, begin_new_timeline, read_meta, read_restored
 from replog.apply.offline_replay import Replayed, replay
 from replog.apply.sessions.session_table import SessionOptions
-from replog.backup.archive_listing import list_archive
-from replog.backup.archive_resolver import ArchiveResolver
-from replog.backup.segment_file import digests_of
-from replog.backup.surviving_data_scan import ProgressCallback, Survey, open_values, survey, values_left
 from replog.errors import ConfigError, Damaged, Refused
 from replog.paxos.ballot import NodeId, Slot, node_name
 from replog.paxos.membership import Membership
@@ -40,8 +36,12 @@ from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.support.file_status import is_dir
 from replog.support.text_file_decoding import read_text
 
+from .archive_listing import list_archive
+from .archive_resolver import ArchiveResolver
 from .node_state_restore import is_same_log
 from .restore import load_into
+from .segment_file import digests_of
+from .surviving_data_scan import ProgressCallback, Survey, open_values, survey, values_left
 
 _DATA_FILE: Final = "data.mdb"
 

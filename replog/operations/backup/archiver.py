@@ -30,12 +30,6 @@ import attrs
 import trio
 
 from replog.apply.erasure_mark import holds_erase_entry
-from replog.backup.archive_listing import ArchiveListing, Flaw, list_archive, random_slot
-from replog.backup.archive_retention import UPLOAD_MARK
-from replog.backup.idle_mark import IdleMark, write_idle_mark
-from replog.backup.segment_file import Segment as Segment
-from replog.backup.segment_file import SegmentWriter, damage_of, end_of, read_segment_header
-from replog.backup.shipping import run_shipping_command
 from replog.client import Client, LogEntry, connect
 from replog.client.admin.requests import (
     ask_cluster,
@@ -52,6 +46,13 @@ from replog.storage.datadir.layout import DirectoryLock
 from replog.storage.files.atomic import write_durably
 from replog.support.file_status import exists
 from replog.wire.status import NodeStatus
+
+from .archive_listing import ArchiveListing, Flaw, list_archive, random_slot
+from .archive_retention import UPLOAD_MARK
+from .idle_mark import IdleMark, write_idle_mark
+from .segment_file import Segment as Segment
+from .segment_file import SegmentWriter, damage_of, end_of, read_segment_header
+from .shipping import run_shipping_command
 
 SEGMENT_BYTES: Final = 32 * 2**20
 SEGMENT_S: Final = 60.0

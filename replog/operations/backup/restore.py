@@ -20,11 +20,6 @@ from replog.apply.metadata import Meta, begin_new_timeline, read_meta
 from replog.apply.offline_replay import Diverged, Replay, Replayed
 from replog.apply.sessions.session_table import SessionOptions
 from replog.apply.submission_format import states_digest_after
-from replog.backup.archive_listing import find_ignored, list_archive
-from replog.backup.archive_resolver import ArchiveResolver, Route
-from replog.backup.idle_mark import idle_until_ms
-from replog.backup.segment_file import Segment, read_segment, slots_after
-from replog.backup.unfinished_restore import advising_on_progress, find_progress, save_progress
 from replog.errors import ConfigError, Damaged, Refused, StorageFull, UnsupportedVersion
 from replog.paxos.ballot import NodeId, Slot
 from replog.paxos.membership import Membership
@@ -37,6 +32,12 @@ from replog.storage.state.backup_file import BackupFacts, BackupFile, Progress
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.support.file_status import exists, real_path
 from replog.wire.status import format_moment
+
+from .archive_listing import find_ignored, list_archive
+from .archive_resolver import ArchiveResolver, Route
+from .idle_mark import idle_until_ms
+from .segment_file import Segment, read_segment, slots_after
+from .unfinished_restore import advising_on_progress, find_progress, save_progress
 
 _SESSIONS = "[sessions] "
 _PROGRESS_INTERVAL_SLOTS = 1_000

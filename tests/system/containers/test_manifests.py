@@ -79,4 +79,4 @@ def test_the_files_that_the_dockerfile_copies_build_the_package(tmp_path: Path) 
     subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel"], cwd=tmp_path, check=True)
     (wheel,) = tmp_path.glob("dist/*.whl")
     with zipfile.ZipFile(wheel) as archive:
-        assert {"replog/bootstrap/decision.py", "shop_sm/shop.py"} <= set(archive.namelist())
+        assert {"replog/operations/bootstrap/decision.py", "shop_sm/shop.py"} <= set(archive.namelist())

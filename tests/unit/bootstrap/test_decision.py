@@ -3,7 +3,8 @@
 import attrs
 import pytest
 
-from replog.bootstrap.decision import (
+from replog.node.interface.member_change_permissions import label_refusal
+from replog.operations.bootstrap.decision import (
     Answer,
     Candidate,
     ConditionalChange,
@@ -17,7 +18,6 @@ from replog.bootstrap.decision import (
     decide,
     next_change,
 )
-from replog.node.interface.member_change_permissions import label_refusal
 from replog.paxos.member_labels import has_label, labelled_incarnation, retired_members
 from replog.paxos.membership import Member, Membership
 from replog.wire.client_messages import ChangeMembersRequest

@@ -128,7 +128,7 @@ def test_an_interrupt_stops_a_blocking_replica_that_waits_for_the_other_founders
         except KeyboardInterrupt:
             is_interrupted.set()
 
-    monkeypatch.setattr("replog.bootstrap.blank_start.BlankStart.run", wait_for_founders)
+    monkeypatch.setattr("replog.operations.bootstrap.blank_start.BlankStart.run", wait_for_founders)
     monkeypatch.setattr(blocking._Runner, "start", interrupted_start)
     threading.Thread(target=embed, daemon=True).start()
     assert is_interrupted.wait(DEADLINE_S)

@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 import trio
 
-from replog.bootstrap import own_membership_updates
 from replog.node.driver.peer_handler import PeerHandler
+from replog.operations.bootstrap import own_membership_updates
 from replog.paxos.membership import Membership
 
 

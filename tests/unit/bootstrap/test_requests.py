@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 import replog
-from replog.bootstrap.decision import ConditionalChange
-from replog.bootstrap.requests import request_change
+from replog.operations.bootstrap.decision import ConditionalChange
+from replog.operations.bootstrap.requests import request_change
 from replog.paxos.ballot import NodeId
 from replog.paxos.member_labels import labelled_incarnation
 from replog.paxos.membership import Member

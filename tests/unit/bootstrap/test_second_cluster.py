@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import replog
-from replog.bootstrap.second_cluster import SECOND_CLUSTER_FILE
+from replog.operations.bootstrap.second_cluster import SECOND_CLUSTER_FILE
 from tests.system.processes.ledger_machine import Ledger
 
 from .test_embedded import DEADLINE_S, configs, running, until_replaced

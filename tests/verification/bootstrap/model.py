@@ -20,7 +20,7 @@ from itertools import combinations
 import msgspec
 from msgspec.structs import replace
 
-from replog.bootstrap.decision import (
+from replog.operations.bootstrap.decision import (
     Answer,
     Candidate,
     ConditionalChange,

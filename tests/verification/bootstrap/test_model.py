@@ -6,7 +6,7 @@ import attrs
 import pytest
 from msgspec.structs import replace
 
-from replog.bootstrap.decision import Answer, Candidate, Format, Join, Placement, Running, Wait, decide
+from replog.operations.bootstrap.decision import Answer, Candidate, Format, Join, Placement, Running, Wait, decide
 
 from .model import Faults, Model, Violation, members_with_label
 

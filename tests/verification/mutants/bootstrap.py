@@ -14,7 +14,7 @@ def _mutant(name: str, path: str, old: str, new: str, tests: str) -> Mutant:
 MUTANTS = (
     _mutant(
         "bootstrap changes the membership without if_version",
-        "bootstrap/requests.py",
+        "operations/bootstrap/requests.py",
         "                if_version=change.if_version,\n",
         "",
         "tests/unit/bootstrap/test_requests.py",

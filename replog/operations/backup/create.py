@@ -28,7 +28,6 @@ from replog.client.admin.requests import (
     ask_statuses,
     report_backup_progress,
 )
-from replog.client.admin.snapshot_download import NEWER_S, StateReader, overdue
 from replog.errors import Refused, Unavailable
 from replog.paxos.ballot import node_name
 from replog.storage.datadir.layout import STATE_FOLDER, read_identity, refuse_unformatted
@@ -38,6 +37,7 @@ from replog.storage.state.read_only import open_snapshot_read_only
 from replog.storage.state.snapshot_stream import LmdbStateSnapshot
 
 from .retention import checked, partial_of, place_of
+from .snapshot_download import NEWER_S, StateReader, overdue
 
 _CHUNK_BYTES: Final = 2**20
 _USUAL_PAGE_FILL: Final = 0.65

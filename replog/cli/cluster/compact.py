@@ -16,10 +16,10 @@ from replog.cli_kit.console import shown
 from replog.cli_kit.exit_codes import ExitCode
 from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli_kit.printing import print_json, print_note, print_text, warn
-from replog.client.admin.erasure import erase_cluster
-from replog.client.admin.file_compaction import CompactionResult, compact_node
 from replog.client.admin.requests import ask_cluster
 from replog.errors import ConfigError, Refused
+from replog.operations.admin.erasure import erase_cluster
+from replog.operations.admin.file_compaction import CompactionResult, compact_node
 from replog.wire.status import NodeStatus
 lazy from replog.operations.backup.offline_compaction import compact_directory
 lazy from replog.storage.datadir.ownership import ownership_warnings

@@ -9,8 +9,8 @@ from replog.cli_kit.advice import with_endpoints
 from replog.cli_kit.console import shown
 from replog.cli_kit.printing import print_line, print_note
 from replog.client import connect
-from replog.client.admin.erasure import ErasureResult
 from replog.errors import ReplogError
+from replog.operations.admin.erasure import ErasureResult
 from replog.operations.data.data_reader import DataReader, time_text
 from replog.operations.data.json_log import part_names
 from replog.wire.status import format_moment

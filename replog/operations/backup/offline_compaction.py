@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from replog.apply.metadata import read_safe
-from replog.client.admin.file_compaction import CompactionResult
 from replog.errors import Refused, StorageFull
+from replog.operations.admin.file_compaction import CompactionResult
 from replog.paxos.ballot import node_name
 from replog.paxos.recovered_state import RecoveredState
 from replog.storage.datadir.layout import open_directory

@@ -20,10 +20,10 @@ from replog import local_cluster
 from replog.apply.deltas.delta import decompress
 from replog.apply.deltas.parts import Joiner
 from replog.client import Client
-from replog.client.admin.file_compaction import ask_erasure_report
 from replog.client.admin.requests import ask_status
 from replog.errors import Compacted
 from replog.local_cluster import LocalCluster
+from replog.operations.admin.file_compaction import ask_erasure_report
 from replog.operations.backup.archiver import ArchiveOptions, Archiver, Segment
 from replog.operations.backup.create import take_backup
 from replog.operations.data.data_reader import DataReader

@@ -4,7 +4,7 @@ import pytest
 
 from replog.apply.erasure_mark import ErasureMark
 from replog.cli.support.erasure_view import print_erasure
-from replog.client.admin.erasure import ErasureResult
+from replog.operations.admin.erasure import ErasureResult
 
 
 def test_the_advice_on_timers_excepts_those_that_cannot_be_cancelled(capsys: pytest.CaptureFixture[str]) -> None:

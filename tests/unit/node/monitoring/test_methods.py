@@ -12,10 +12,10 @@ import replog
 from replog.apply.execution.method_counters import CountsByKind, MethodCounts
 from replog.apply.idempotency_table import encode_keyed
 from replog.apply.repairs import TimerRepair
-from replog.client.admin.method_activity import cluster_methods
 from replog.client.admin.status_poll import poll_cluster
 from replog.node.monitoring.method_statistics import RECENT_SPANS, MethodStatistics
 from replog.node.monitoring.status_provider import encode_status_part, metrics
+from replog.operations.admin.method_activity import cluster_methods
 from replog.service.calls.method_lookup import method_of
 from replog.service.values.value_codecs import pack
 from replog.testing import Sandbox

@@ -22,12 +22,12 @@ import anyio.lowlevel
 import attrs
 
 from replog.apply.erasure_mark import ErasureMark
+from replog.client.admin.requests import ask_acknowledged, ask_cluster, ask_own_statuses
 from replog.errors import Refused, Unavailable
 from replog.wire.erasure_messages import EraseRequest
 from replog.wire.status import NodeStatus
 
 from .file_compaction import CompactionResult, ask_erasure_report, request_compaction
-from .requests import ask_acknowledged, ask_cluster, ask_own_statuses
 
 _POLL_INTERVAL_S: Final = 0.1
 _REQUEST_TIMEOUT_S: Final = 5.0

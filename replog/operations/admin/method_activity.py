@@ -5,9 +5,8 @@ from typing import Any
 
 import attrs
 
+from replog.client.admin.status_poll import ClusterObservation
 from replog.wire.status import MethodActivity
-
-from .status_poll import ClusterObservation
 
 
 def cluster_methods(observation: ClusterObservation) -> list[MethodActivity]:

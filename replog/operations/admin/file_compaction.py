@@ -7,14 +7,13 @@ import anyio
 import attrs
 import msgspec
 
+from replog.client.admin.requests import ask_status, reply_of
 from replog.errors import OutcomeUnknown, Unavailable
 from replog.net.rpc import ask
 from replog.net.tls.credentials import TlsChoice
 from replog.wire.client_messages import CompactRequest, Pong, Status, StatusRequest
 from replog.wire.erasure_messages import EraseRequest, ErasureReport
 from replog.wire.status import NodeStatus
-
-from .requests import ask_status, reply_of
 
 _POLL_INTERVAL_S: Final = 0.2
 _WAITS_FOR_READERS: Final = "its copy waits for a snapshot transfer, a backup, an export or a watch's snapshot to end."

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import cyclopts
 
-from replog.cli_kit import add_command, new_app, run
+from replog.cli.kit import add_command, new_app, run
 
 from .errors import BenchError
 from .partial_results import treat_sigterm_as_interrupt

@@ -26,7 +26,7 @@ import attrs
 import trio
 
 from replog import ReplogError
-from replog.cli_kit import print_note
+from replog.cli.kit import print_note
 
 from .child_process import family_cpu_s
 from .cluster_files import copy_cluster, sync_and_warm

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence, Sized
 from contextlib import contextmanager
 
 from replog import ReplogError
-from replog.cli_kit import ExitCode, print_note
+from replog.cli.kit import ExitCode, print_note
 
 from .errors import ChildFailed
 

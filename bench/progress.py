@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 lazy from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 
-from replog.cli_kit import print_note, stderr_console
+from replog.cli.kit import print_note, stderr_console
 
 type Step = Callable[[str], None]
 """A progress callback, called with a description before each measurement starts."""

@@ -7,7 +7,7 @@ from pathlib import Path
 import attrs
 
 from replog import ReplogError
-from replog.cli_kit import print_note
+from replog.cli.kit import print_note
 
 from .cluster_pool import ClusterPool, Setup, open_cluster_pool
 from .errors import ChildFailed

@@ -14,7 +14,7 @@ from cyclopts import Parameter
 from cyclopts.types import ExistingDirectory
 
 from replog import NodeOptions
-from replog.cli_kit import Seconds, parse_whole
+from replog.cli.kit import Seconds, parse_whole
 
 from .errors import BenchError
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import strategies
 from hypothesis.internal.constants_ast import constants_from_module
 
-from replog.cli_kit.runner import GARBAGE_OBJECTS
+from replog.cli.kit.runner import GARBAGE_OBJECTS
 
 _ALL_SLOW = re.compile(r"^pytestmark = \[?(pytest\.mark\.\w+, )*pytest\.mark\.slow\b", re.MULTILINE)
 

@@ -27,7 +27,7 @@ from bench.report.result_file import result_file
 from bench.report.tables import print_facts
 from bench.run_options import Count, Names, RunOptions, check_names, with_own_defaults
 from bench.scenarios.lived_in_shop import PASSWORD, SHOP_MACHINE, lived_in_shop
-from replog.cli_kit import print_note
+from replog.cli.kit import print_note
 from replog.ports import free_ports
 from shop_sm import ShopClient
 from shop_sm.commands import PlaceOrder, Wanted

@@ -5,7 +5,7 @@ from pathlib import Path
 from bench.errors import BenchError
 from bench.report.result_file import latest_results, read_result
 from bench.run_options import DEFAULT_RESULTS
-from replog.cli_kit import print_json, print_line, print_note
+from replog.cli.kit import print_json, print_line, print_note
 lazy from bench.report.charts import comparison, failover, quick, scale_recovery_latency, soak
 lazy from bench.report.charts.style import save
 

@@ -11,7 +11,7 @@ from bench.errors import ChildFailed
 from bench.peers.compared_systems import ALL_PEERS
 from bench.peers.local_install import is_installed
 from bench.run_options import Names, RunOptions
-from replog.cli_kit import ExitCode, print_note
+from replog.cli.kit import ExitCode, print_note
 
 from .codec import codec
 from .compare_systems import COMPARE_OPTIONS, compare

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from bench.confidence_intervals import CONFIDENCE, Ratio
-from replog.cli_kit import new_table, print_line, print_table
+from replog.cli.kit import new_table, print_line, print_table
 
 from .tables import number
 

@@ -7,7 +7,7 @@ from typing import Any
 lazy from rich.table import Table
 
 from bench.load.window_results import Series
-from replog.cli_kit import new_table, print_json, print_note, print_table
+from replog.cli.kit import new_table, print_json, print_note, print_table
 
 from .result_file import finite
 

@@ -23,7 +23,7 @@ from bench.partial_results import keep_partial_results
 from bench.progress import Step
 from bench.systems import LOOPBACK, Cluster, System
 from replog import ReplogError
-from replog.cli_kit import print_note
+from replog.cli.kit import print_note
 
 FaultKind = Literal["kill", "stop", "partition"]
 FAULT_KINDS: tuple[FaultKind, ...] = get_args(FaultKind)

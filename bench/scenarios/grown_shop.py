@@ -19,7 +19,7 @@ from bench.errors import BenchError
 from bench.load.plan import GROWN_WORK, LoadPlan
 from bench.load.workloads import CUSTOMERS, YEAR_MS, customer_id, grown_customers, state_machine_for
 from bench.node_exits import checked_cluster
-from replog.cli_kit import print_note
+from replog.cli.kit import print_note
 from shop_sm.commands import Batch, PlaceOrder, RegisterCustomer, SingleCommand, Wanted, encode_command
 from shop_sm.limits import BATCH_COMMANDS_MAX
 

@@ -11,7 +11,7 @@ from bench.child_process import run_replog
 from bench.errors import BenchError
 from bench.load.shop_history import history
 from bench.node_exits import checked_cluster
-from replog.cli_kit import print_note
+from replog.cli.kit import print_note
 from replog.state_machine import version_range
 from shop_sm import Shop
 from shop_sm.commands import encode_command

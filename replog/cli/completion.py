@@ -1,8 +1,7 @@
 """``replog completion``: print a shell completion script."""
 
-from replog.cli_kit.completion import Shell, print_completion
-
 from .app import build_app
+from .kit.completion import Shell, print_completion
 
 
 def completion(shell: Shell, /) -> None:

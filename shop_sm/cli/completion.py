@@ -1,6 +1,6 @@
 """``shop completion``: print a shell completion script."""
 
-from replog.cli_kit import Shell, print_completion
+from replog.cli.kit import Shell, print_completion
 
 from .app import build_app
 

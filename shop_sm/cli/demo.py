@@ -19,7 +19,7 @@ from cyclopts import Parameter
 lazy from rich.progress import BarColumn, MofNCompleteColumn, TaskID, TextColumn
 lazy from rich.progress import Progress as Bar
 
-from replog.cli_kit import (
+from replog.cli.kit import (
     AsJson,
     ExitCode,
     WholeNumber,

@@ -18,7 +18,7 @@ lazy from argon2 import PasswordHasher
 lazy from rich.live import Live
 lazy from rich.table import Table
 
-from replog.cli_kit import (
+from replog.cli.kit import (
     WholeNumber,
     new_table,
     print_note,

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 lazy from rich.table import Table
 
-from replog.cli_kit import ExitCode, new_table, print_json, print_note, print_table, print_text, reporting_result
+from replog.cli.kit import ExitCode, new_table, print_json, print_note, print_table, print_text, reporting_result
 from shop_sm.answers import DayTotals, OrderAnswer, ProductAnswer, TermsAnswer
 from shop_sm.model.money import format_money, format_percent
 from shop_sm.order_status import Status

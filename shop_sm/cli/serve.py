@@ -7,7 +7,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, exists, print_note, read_text
+from replog.cli.kit import DEV_ENDPOINTS, Endpoints, WholeNumber, exists, print_note, read_text
 from replog.errors import ConfigError
 
 SECRET_CHARS_MIN = 32

@@ -1,6 +1,6 @@
 """``shop stock``: adjust stock levels and list products with low stock."""
 
-from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
+from replog.cli.kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from shop_sm.results import Refusal
 
 from .connection import collect, with_shop

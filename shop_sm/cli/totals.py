@@ -1,6 +1,6 @@
 """``shop totals``: show the shop's sales, in total or by day."""
 
-from replog.cli_kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber, print_json, print_table, print_text
+from replog.cli.kit import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber, print_json, print_table, print_text
 
 from .connection import collect, with_shop
 from .output import counted, fields_of, present_list, terms_table, totals_table

@@ -8,7 +8,7 @@ from typing import Annotated
 import anyio
 from cyclopts import Parameter
 
-from replog.cli_kit import DEV_ENDPOINTS, Endpoints, WholeNumber, print_line, print_note
+from replog.cli.kit import DEV_ENDPOINTS, Endpoints, WholeNumber, print_line, print_note
 from replog.errors import ConfigError, Refused
 lazy from replog.client import connect
 lazy from shop_sm.web.services.event_watch import watch_events

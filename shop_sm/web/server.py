@@ -8,7 +8,7 @@ lazy import resource
 
 import uvicorn
 
-from replog.cli_kit import disable_core_dumps, tune_gc
+from replog.cli.kit import disable_core_dumps, tune_gc
 from replog.errors import ConfigError
 from replog.gateway import LimitedProtocol as BaseProtocol
 

@@ -4,7 +4,7 @@ import sys
 
 import cyclopts
 
-from replog.cli_kit import new_app, run
+from replog.cli.kit import new_app, run
 
 from .command import sim
 

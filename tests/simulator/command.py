@@ -6,17 +6,17 @@ from typing import Annotated, Literal
 from cyclopts import Parameter
 from rich.table import Table
 
-from replog.cli.node.sim import print_timer_failures, print_violation, showing_progress
-from replog.cli.support.machine_loader import find_modules_here
-from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.options import AsJson, Range, WholeNumber
-from replog.cli_kit.printing import (
+from replog.cli.kit.exit_codes import ExitCode
+from replog.cli.kit.options import AsJson, Range, WholeNumber
+from replog.cli.kit.printing import (
     new_table,
     print_json,
     print_line,
     print_table,
     print_text,
 )
+from replog.cli.node.sim import print_timer_failures, print_violation, showing_progress
+from replog.cli.support.machine_loader import find_modules_here
 from replog.errors import ConfigError
 from replog.support.manual import DOCS
 from replog.support.wording import counted

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.cli_kit import is_error_value
+from replog.cli.kit import is_error_value
 
 ERRORS = ["#REF!", "#¡REF!", "#¿NOMBRE?", "#¡DIV/0!", "#ИМЯ?", "#DĚLENÍ_NULOU!", "#N/A", "#N/D", "Err:502", "########"]
 TEXTS = ["#wow!", "#привет!", "#1", "#FFAA00", "#TODO", "REF!", "see #REF!", "##"]

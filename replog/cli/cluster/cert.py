@@ -10,9 +10,9 @@ import attrs
 import trio
 from cyclopts import Parameter
 
-from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.options import AsJson, Endpoints, WholeNumber
-from replog.cli_kit.printing import (
+from replog.cli.kit.exit_codes import ExitCode
+from replog.cli.kit.options import AsJson, Endpoints, WholeNumber
+from replog.cli.kit.printing import (
     new_table,
     print_json,
     print_note,

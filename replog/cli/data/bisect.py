@@ -6,6 +6,10 @@ from typing import Annotated, Any
 import attrs
 from cyclopts import Parameter
 
+from replog.cli.kit.exit_codes import ExitCode
+from replog.cli.kit.options import AsJson, WholeNumber
+from replog.cli.kit.printing import print_json, print_line, print_note
+from replog.cli.kit.signals import cleaning_up_on_termination
 from replog.cli.support.machine_loader import load_machine
 from replog.cli.support.progress import bytes_progress
 from replog.cli.support.replay_view import (
@@ -20,10 +24,6 @@ from replog.cli.support.replay_view import (
     step_line,
     warn_of_missing_end,
 )
-from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.options import AsJson, WholeNumber
-from replog.cli_kit.printing import print_json, print_line, print_note
-from replog.cli_kit.signals import cleaning_up_on_termination
 from replog.errors import ConfigError, Refused
 from replog.paxos.ballot import Slot
 lazy from replog.operations.backup.bisection import Bisection, Culprit, invariant_names

@@ -5,6 +5,10 @@ from contextlib import ExitStack
 import attrs
 
 from replog.apply.deploys.versions import read_versions
+from replog.cli.kit.exit_codes import ExitCode
+from replog.cli.kit.options import AsJson
+from replog.cli.kit.printing import print_json, print_line, print_note
+from replog.cli.kit.signals import cleaning_up_on_termination
 from replog.cli.support.machine_loader import load_machine
 from replog.cli.support.progress import bytes_progress
 from replog.cli.support.replay_view import (
@@ -21,10 +25,6 @@ from replog.cli.support.replay_view import (
     warn_of_missing_end,
 )
 from replog.cli.support.row_view import json_text
-from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.options import AsJson
-from replog.cli_kit.printing import print_json, print_line, print_note
-from replog.cli_kit.signals import cleaning_up_on_termination
 lazy from replog.operations.backup.write_journal import journaled_replay
 lazy from replog.service.tools.replay.stored_values import StoredValues
 

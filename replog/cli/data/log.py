@@ -7,9 +7,9 @@ from typing import Annotated
 import trio
 from cyclopts import Parameter
 
+from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
+from replog.cli.kit.printing import print_json, print_line, print_note
 from replog.cli.support.status_table import unavailable
-from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
-from replog.cli_kit.printing import print_json, print_line, print_note
 from replog.client import Client, ClientOptions, connect
 from replog.client.admin.cluster_report import ClusterReport
 from replog.client.admin.requests import ask_acknowledged

@@ -3,8 +3,8 @@
 import attrs
 lazy import trio
 
-from replog.cli_kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli_kit.printing import new_table, print_json, print_note, print_table
+from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
+from replog.cli.kit.printing import new_table, print_json, print_note, print_table
 lazy from replog.client import connect
 lazy from replog.operations.data.data_reader import DataReader
 lazy from replog.operations.data.json_log import log_info, log_names

@@ -6,10 +6,8 @@ from typing import Annotated, Any
 import msgspec
 from cyclopts import Parameter
 
-from replog.cli.node.init import keep_addresses
-from replog.cli.support.machine_loader import machine_maker, print_replayed
-from replog.cli_kit.options import AsJson
-from replog.cli_kit.printing import (
+from replog.cli.kit.options import AsJson
+from replog.cli.kit.printing import (
     new_table,
     print_json,
     print_note,
@@ -19,7 +17,9 @@ from replog.cli_kit.printing import (
     shell_command,
     warn,
 )
-from replog.cli_kit.signals import cleaning_up_on_termination
+from replog.cli.kit.signals import cleaning_up_on_termination
+from replog.cli.node.init import keep_addresses
+from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment

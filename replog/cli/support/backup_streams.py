@@ -17,7 +17,7 @@ from typing import Annotated, BinaryIO, Final
 
 from cyclopts import Parameter, Token
 
-from replog.cli_kit.printing import STDOUT
+from replog.cli.kit.printing import STDOUT
 from replog.errors import ConfigError, Lacking, Refused, ReplogError
 from replog.process.operating_system import fsync
 from replog.support.file_status import is_fifo

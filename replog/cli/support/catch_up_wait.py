@@ -13,8 +13,8 @@ import attrs
 import trio
 from cyclopts import Parameter
 
-from replog.cli_kit.options import Seconds
-from replog.cli_kit.printing import print_note, stderr_console
+from replog.cli.kit.options import Seconds
+from replog.cli.kit.printing import print_note, stderr_console
 from replog.client import Client, Members
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, is_catching_up, lag_of
 from replog.client.admin.status_poll import poll_cluster

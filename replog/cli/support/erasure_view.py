@@ -5,9 +5,9 @@ from typing import Any, Final
 
 import attrs
 
-from replog.cli_kit.advice import with_endpoints
-from replog.cli_kit.console import shown
-from replog.cli_kit.printing import print_line, print_note
+from replog.cli.kit.advice import with_endpoints
+from replog.cli.kit.console import shown
+from replog.cli.kit.printing import print_line, print_note
 from replog.client import connect
 from replog.errors import ReplogError
 from replog.operations.admin.erasure import ErasureResult

@@ -7,7 +7,7 @@ from functools import partial
 from rich.console import RenderableType
 from rich.live import Live
 
-from replog.cli_kit.printing import print_text, stdout_console
+from replog.cli.kit.printing import print_text, stdout_console
 
 
 @contextmanager

@@ -7,8 +7,8 @@ from datetime import datetime
 
 import trio
 
-from replog.cli_kit.console import shown_in_json
-from replog.cli_kit.printing import print_json, print_line, print_note
+from replog.cli.kit.console import shown_in_json
+from replog.cli.kit.printing import print_json, print_line, print_note
 from replog.client import Client
 from replog.errors import ConfigError, Unavailable
 from replog.operations.data.data_reader import DataReader

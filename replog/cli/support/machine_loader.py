@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from replog.cli_kit.console import shown
-from replog.cli_kit.printing import print_note, print_text
+from replog.cli.kit.console import shown
+from replog.cli.kit.printing import print_note, print_text
 from replog.errors import ConfigError
 lazy from replog.apply.offline_replay import Replayed
 lazy from replog.config import load_state_machine

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 lazy from rich.live import Live
 lazy from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
-from replog.cli_kit.printing import print_note, stderr_console
-from replog.cli_kit.signals import cleaning_up_on_termination
+from replog.cli.kit.printing import print_note, stderr_console
+from replog.cli.kit.signals import cleaning_up_on_termination
 
 _LINE_EVERY_S = 5.0
 _MIB = 2**20

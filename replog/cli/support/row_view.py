@@ -4,7 +4,7 @@ import json
 import sys
 from typing import Any, Final
 
-from replog.cli_kit.console import shown_in_json
+from replog.cli.kit.console import shown_in_json
 from replog.operations.data.data_reader import Row
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode

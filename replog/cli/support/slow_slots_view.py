@@ -6,10 +6,10 @@ import attrs
 import trio
 from rich.table import Table
 
+from replog.cli.kit.console import shown
+from replog.cli.kit.exit_codes import ExitCode
+from replog.cli.kit.printing import new_table, print_json, print_note, print_table, stdout_console
 from replog.cli.support.status_table import unavailable
-from replog.cli_kit.console import shown
-from replog.cli_kit.exit_codes import ExitCode
-from replog.cli_kit.printing import new_table, print_json, print_note, print_table, stdout_console
 from replog.client.admin.status_poll import ClusterObservation, poll_cluster
 from replog.wire.status import SlowSlot
 

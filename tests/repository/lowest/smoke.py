@@ -85,7 +85,7 @@ def check_core() -> None:
         assert "Usage" in run(f"{command} --help")
     run("replog status --no-such-flag", exit_code=2)
     run("replog completion bash")
-    pretty_log = "from replog.cli_kit.logging_setup import configure_logging; configure_logging('info', 'pretty')"
+    pretty_log = "from replog.cli.kit.logging_setup import configure_logging; configure_logging('info', 'pretty')"
     subprocess.run([sys.executable, "-c", pretty_log], check=True)  # `replog serve` on a terminal
     run("shop demo")
     trio.run(use_cluster, "with-trio")

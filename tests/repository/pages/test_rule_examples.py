@@ -16,7 +16,7 @@ import pytest
 
 import replog
 from replog.cli.app import build_app
-from replog.cli_kit import run
+from replog.cli.kit import run
 from replog.operations.data import repair
 from replog.testing import Sandbox
 from tests.unit.cli.data.test_table_import import Client as ImportClient

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import replog
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from replog.config import environment_variables, load_config
 
 from . import commands, log_events, settings

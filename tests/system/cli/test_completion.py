@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 
 pytestmark = pytest.mark.slow
 

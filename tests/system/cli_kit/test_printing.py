@@ -18,7 +18,7 @@ def test_an_unwritable_stdout_does_not_fail_a_completed_command(full: str, tmp_p
 
     A command whose only job is to print exits with 2 on a full disk.
     """
-    prints = "from replog.cli_kit import *; import sys; sys.exit(run(lambda _: {}, []))"
+    prints = "from replog.cli.kit import *; import sys; sys.exit(run(lambda _: {}, []))"
     told = "exec('with reporting_result(): print_text(\"told\")')"
     for program, code in ((prints.format(told), 0), (prints.format("print_text('asked')"), 2)):
         command = f'exec {sys.executable} -c "$0" {">/dev/full" if full == "/dev/full" else ">&-"}'
@@ -47,7 +47,7 @@ def test_a_refusal_is_still_reported_if_stdout_is_unwritable(tmp_path: Path) -> 
 def test_closed_standard_descriptors_are_reserved(tmp_path: Path) -> None:
     """Closed standard descriptors are reserved. Otherwise a data file could become stdout and receive messages."""
     program = (
-        "import os, sys; from replog.cli_kit import run\n"
+        "import os, sys; from replog.cli.kit import run\n"
         "run(lambda _: os.write(1, b'spoiled') and os.write(2, b'spoiled') and open('data', 'w').write('good'), [])"
     )
     command = f'exec {sys.executable} -c "$0" <&- >&- 2>&-'

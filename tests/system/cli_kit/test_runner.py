@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 
 
 @pytest.mark.slow
@@ -20,7 +20,7 @@ def test_help_lists_every_command_without_importing_it() -> None:
     """``replog --help`` stays fast, because it imports neither the event loop nor the storage libraries."""
     heavy = "{'trio', 'lmdb', 'msgspec', 'cattrs', 'structlog'}"
     script = (
-        "import sys; from replog.cli.app import build_app; from replog.cli_kit import run;"
+        "import sys; from replog.cli.app import build_app; from replog.cli.kit import run;"
         "run(build_app(), ['--help']);"
         f"loaded = {heavy} & set(sys.modules); assert not loaded, loaded"
     )
@@ -69,7 +69,7 @@ def test_a_command_names_the_extra_that_it_lacks(module: str, words: list[str], 
 def test_a_closed_pipe_exits_with_141_and_no_message() -> None:
     """A closed pipe, as in ``replog log tail | head``, exits with 141 and prints nothing on stderr."""
     script = (
-        "import sys; from replog.cli_kit import new_app, run\n"
+        "import sys; from replog.cli.kit import new_app, run\n"
         "app = new_app('flood', 'Prints a lot.')\n"
         "@app.command\n"
         "def lines():\n"
@@ -153,7 +153,7 @@ def test_ctrl_c_during_a_command_raises_keyboard_interrupt(tmp_path: Path) -> No
     """While a command runs, Ctrl-C raises ``KeyboardInterrupt``, which the command may handle."""
     text = """
 import os
-from replog.cli_kit.runner import run
+from replog.cli.kit.runner import run
 def app(tokens):
     try: os.kill(os.getpid(), 2)
     except KeyboardInterrupt: return 7
@@ -167,7 +167,7 @@ def test_a_second_ctrl_c_does_not_change_the_message_or_exit_code(tmp_path: Path
     """A second Ctrl-C while the first is being reported does not change the message or the exit code."""
     text = """
 import os
-from replog.cli_kit import runner
+from replog.cli.kit import runner
 told = runner.print_note
 def app(tokens): raise KeyboardInterrupt
 def note(*parts): os.kill(os.getpid(), 2); told(*parts)

@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from replog.cli_kit.signals import stopped_by_signals
+from replog.cli.kit.signals import stopped_by_signals
 from tests.unit.cli_kit.test_signals import hangups
 
 pytestmark = pytest.mark.slow
@@ -36,8 +36,8 @@ def test_a_second_signal_ends_a_process_with_a_blocked_event_loop(hang: str) -> 
     """A blocked event loop cannot act on the first signal, so the second signal ends the process."""
     program = f"""
 import time, trio
-from replog.cli_kit import signals
-from replog.cli_kit.signals import stopped_by_signals
+from replog.cli.kit import signals
+from replog.cli.kit.signals import stopped_by_signals
 from replog.command_start import exit_on_signal
 signals.DEBOUNCE_S = 0.0
 async def main():

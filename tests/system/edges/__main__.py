@@ -11,8 +11,8 @@ from pathlib import Path
 
 from anyio.from_thread import start_blocking_portal
 
-from replog.cli_kit import print_line
-from replog.cli_kit.console import shown
+from replog.cli.kit import print_line
+from replog.cli.kit.console import shown
 from replog.local_cluster import local_cluster
 
 from .rows import Row, every_row

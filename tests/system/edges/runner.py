@@ -13,7 +13,7 @@ from pathlib import Path
 
 import attrs
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from replog.storage.datadir.create import format_directory
 from tests.fork_server import run_forked
 

@@ -18,7 +18,7 @@ import trio
 from anyio.from_thread import start_blocking_portal
 
 import replog
-from replog.cli_kit.exit_codes import ExitCode
+from replog.cli.kit.exit_codes import ExitCode
 from replog.local_cluster import LocalCluster, local_cluster
 from replog.ports import free_ports, reserve_port
 from replog.process.operating_system import stream_error
@@ -207,7 +207,7 @@ print(describe_dns_error(socket.gaierror(socket.EAI_NONAME, "")))
 def test_a_command_with_cleanup_runs_while_ctrl_c_is_ignored() -> None:
     program = """
 import signal
-from replog.cli_kit.signals import cleaning_up_on_termination
+from replog.cli.kit.signals import cleaning_up_on_termination
 signal.signal(signal.SIGINT, signal.SIG_IGN)
 with cleaning_up_on_termination():
     pass

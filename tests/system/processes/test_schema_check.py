@@ -8,7 +8,7 @@ import pytest
 import trio
 
 import replog
-from replog.cli_kit.exit_codes import ExitCode
+from replog.cli.kit.exit_codes import ExitCode
 from tests.unit.cli.cluster.schema_advice import follow
 from tests.unit.cli.cluster.test_schema import DEPLOYED
 

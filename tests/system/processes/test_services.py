@@ -18,7 +18,7 @@ from anyio.from_thread import start_blocking_portal
 
 import replog
 import replog.blocking
-from replog.cli_kit.exit_codes import ExitCode
+from replog.cli.kit.exit_codes import ExitCode
 from replog.recipes import KV, LeaseLost, Locks, Queue
 from tests.polling import wait_until
 from tests.unit.service.flags import Conflict, Flag, Flags

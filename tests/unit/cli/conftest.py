@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from replog.cli.app import build_app
-from replog.cli_kit import run
+from replog.cli.kit import run
 
 
 @attrs.frozen

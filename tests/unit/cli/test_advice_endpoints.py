@@ -10,8 +10,8 @@ import pytest
 
 from replog import Refused
 from replog.cli.app import command
-from replog.cli_kit.advice import named_endpoints, with_endpoints
-from replog.cli_kit.printing import print_note
+from replog.cli.kit.advice import named_endpoints, with_endpoints
+from replog.cli.kit.printing import print_note
 from replog.client.admin import upgrade
 from replog.client.admin.cluster_report import judge
 from replog.wire.status import NodeVersions

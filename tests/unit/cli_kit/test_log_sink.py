@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from replog.cli_kit import log_sink
-from replog.cli_kit.log_sink import LogSink
+from replog.cli.kit import log_sink
+from replog.cli.kit.log_sink import LogSink
 from replog.process.resource_limits import losses
 from tests.polling import wait_until
 

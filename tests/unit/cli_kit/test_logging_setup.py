@@ -8,7 +8,7 @@ from contextvars import Context
 import pytest
 import structlog
 
-from replog.cli_kit import LogFormat, configure_logging
+from replog.cli.kit import LogFormat, configure_logging
 
 
 @pytest.fixture(autouse=True)

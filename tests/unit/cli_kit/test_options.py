@@ -10,9 +10,9 @@ import pytest
 from cyclopts import Parameter
 
 from replog.cli.app import _COMMANDS, _GROUPS
+from replog.cli.kit import parse_endpoints
+from replog.cli.kit.options import parse_range
 from replog.cli.node.init import parse_members
-from replog.cli_kit import parse_endpoints
-from replog.cli_kit.options import parse_range
 from replog.errors import ConfigError
 from replog.storage.datadir.create import cluster_bytes
 from shop_sm.cli.app import GROUPS as SHOP_GROUPS

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit import new_table, print_json, print_line, print_note, print_table, print_text, reporting_result, run
-from replog.cli_kit.console import shown
-from replog.cli_kit.printing import stdout_console
+from replog.cli.kit import new_table, print_json, print_line, print_note, print_table, print_text, reporting_result, run
+from replog.cli.kit.console import shown
+from replog.cli.kit.printing import stdout_console
 
 HOSTILE = [
     "[/]",
@@ -175,12 +175,13 @@ def test_done_suppresses_only_errors_on_stdout() -> None:
 
 @pytest.mark.slow
 def test_commands_print_only_through_cli_kit_and_use_no_markup() -> None:
-    """Commands print only through ``cli_kit``, which takes styles separately and never parses text as markup."""
+    """Commands print only through ``cli.kit``, which takes styles separately and never parses text as markup."""
     root = Path(__file__).parents[3]
     sources = [
         path
         for part in ("replog/cli", "shop_sm/cli", "bench/commands", "bench/report")
         for path in (root / part).rglob("*.py")
+        if not path.is_relative_to(root / "replog/cli/kit")
     ]
     assert sources
     told = re.compile(
@@ -209,7 +210,7 @@ def test_a_note_is_printed_as_plain_text_if_rich_cannot_be_loaded(
     def refuse() -> None:
         raise lack
 
-    monkeypatch.setattr("replog.cli_kit.printing.stderr_console", refuse)
+    monkeypatch.setattr("replog.cli.kit.printing.stderr_console", refuse)
     print_note(("error:", "bold red"), " it is so")
     assert capsys.readouterr().err == "error: it is so\n"
 

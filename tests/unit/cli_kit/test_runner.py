@@ -11,8 +11,8 @@ import pytest
 from cyclopts import Parameter
 
 import replog.errors
-from replog.cli_kit import ExitCode, new_app, run
-from replog.cli_kit.options import WholeNumber
+from replog.cli.kit import ExitCode, new_app, run
+from replog.cli.kit.options import WholeNumber
 from replog.errors import Damaged, OutcomeUnknown, ReplogError, Unavailable
 from tests.unit.cli.conftest import Replog
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 import trio
 
-from replog.cli_kit.signals import stopped_by_signals
+from replog.cli.kit.signals import stopped_by_signals
 from replog.command_start import ignore_signal
 
 

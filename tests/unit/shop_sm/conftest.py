@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 import pytest
 
-from replog.cli_kit import run
+from replog.cli.kit import run
 from shop_sm.cli.app import build_app
 from shop_sm.client import ShopClient
 

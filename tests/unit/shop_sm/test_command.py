@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit import ExitCode
-from replog.cli_kit.console import shown
+from replog.cli.kit import ExitCode
+from replog.cli.kit.console import shown
 from shop_sm.cli.app import GROUPS, WORDS
 from shop_sm.commands import CancelLines, CheckOut, ImportedLine, ImportOrder, SetTerms, Wanted
 from shop_sm.model import keys, records

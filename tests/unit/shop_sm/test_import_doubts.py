@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from shop_sm import commands as c
 from shop_sm.limits import NEWER_FIGURES
 from shop_sm.order_status import Status

@@ -8,7 +8,7 @@ import attrs
 import msgspec
 import pytest
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from shop_sm import commands as c
 from shop_sm.answers import OrderAnswer
 from shop_sm.queries import OrderQuery

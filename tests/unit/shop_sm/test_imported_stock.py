@@ -7,7 +7,7 @@ import random
 import attrs
 import pytest
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from shop_sm import commands as c
 
 from .conftest import Shop

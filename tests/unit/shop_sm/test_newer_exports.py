@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from replog.apply.deploys import versions
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from replog.errors import CommandFailed
 from shop_sm import commands as c
 from shop_sm import results as r

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from replog.errors import CommandFailed, Unavailable
 from shop_sm.cli import import_export
 from shop_sm.client import ShopClient

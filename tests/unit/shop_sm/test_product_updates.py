@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from replog import Unavailable
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from shop_sm import commands as c
 
 from .conftest import Shop

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit import ExitCode
+from replog.cli.kit import ExitCode
 from replog.errors import Unavailable
 from shop_sm.queries import OrderQuery
 from shop_sm.tools.concurrent_requests import Sender

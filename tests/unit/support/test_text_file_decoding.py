@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit import TextError, read_lines, read_text
+from replog.cli.kit import TextError, read_lines, read_text
 from replog.support.text_file_decoding import READ_CHUNK_BYTES, LineDecoder
 
 LINES = ["first", "", "zwölf 上 \u2028 😀", " ", "last"]

@@ -3,8 +3,8 @@
 import pytest
 
 import replog
+from replog.cli.kit import parse_endpoints
 from replog.cli.node.init import parse_members
-from replog.cli_kit import parse_endpoints
 from replog.config import ReplicaConfig
 from replog.errors import ConfigError
 from replog.paxos.ballot import NODE_MAX, node_name, parse_node

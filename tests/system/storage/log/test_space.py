@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit.runner import next_step
+from replog.cli.kit.runner import next_step
 from replog.errors import Lacking, Refused, StorageFull
 from replog.node.driver.startup_reconciliation import reconcile
 from replog.paxos.ballot import Ballot, Slot

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli_kit.options import DEV_ENDPOINTS
+from replog.cli.kit.options import DEV_ENDPOINTS
 from replog.config import config_from_environment
 from replog.storage.datadir import layout
 

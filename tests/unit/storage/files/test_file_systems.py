@@ -14,7 +14,7 @@ import pytest
 
 import replog
 from replog import ports
-from replog.cli_kit import run
+from replog.cli.kit import run
 from replog.errors import Lacking, StorageError
 from replog.process.mounts import file_system_of
 from replog.process.operating_system import allocate

@@ -5,8 +5,6 @@ exceptions to an error message and an exit code. ``Endpoints`` and ``AsJson`` de
 every command. ``print_json`` and ``print_table`` write to stdout, and ``print_note`` writes to stderr.
 ``read_text`` and ``read_lines`` read the files that users write, and ``is_error_value`` and the constants
 beside it describe what spreadsheets write into them.
-
-The ``replog`` command itself is in ``replog.cli``.
 """
 
 from replog.support.file_status import exists, is_file

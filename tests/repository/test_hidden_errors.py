@@ -20,7 +20,7 @@ EXEMPT = {
     "replog/cli/node/config_check.py": "estimates the address space for a warning",
     "replog/cli/node/dev_import.py": "watches source code",
     "replog/cli/node/dev_reload.py": "watches source code",
-    "replog/cli/support/node_log_tracebacks.py": "shows the logs of a development cluster",
+    "replog/cli/node/node_log_tracebacks.py": "shows the logs of a development cluster",
     "replog/gateway/https_certificate.py": "tells a file from a pipe; loading the certificate reports the error",
     "replog/node/monitoring/sampler.py": "measures free space for a gauge",
     "replog/process/mounts.py": "names a file system for a warning",

@@ -17,11 +17,11 @@ from replog.cli.kit.printing import print_json_with_list, print_line, print_resu
 from replog.cli.support import payloads
 from replog.cli.support.arguments import parse_pairs
 from replog.cli.support.row_view import changed_text, json_text, row_fields, row_text
-from replog.cli.support.spool import Spool
 from replog.errors import ConfigError, OutcomeUnknown
 from replog.operations.data.data_reader import PendingTimer
 from replog.operations.data.repair import RepairClient, check_cancellation, check_retry, checked_reason, open_repairs
 
+from .spool import Spool
 from .table import TableName
 from .timer import timer_fields, timer_line
 

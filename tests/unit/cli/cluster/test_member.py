@@ -7,9 +7,9 @@ import attrs
 import pytest
 import trio
 
+from replog.cli.cluster.catch_up_wait import Deadline, ask_members
 from replog.cli.cluster.join import _resumable
 from replog.cli.cluster.member import print_change
-from replog.cli.support.catch_up_wait import Deadline, ask_members
 from replog.client import Client, Members
 from replog.errors import ConfigError, Refused, Unavailable
 from replog.operations.joining.membership_changes import PlannedChange, adding, check_vacant, moving, replacing

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from replog import CommandFailed, Rejected, SchemaChanged
 from replog.apply.deploys import schema_query
-from replog.cli.support.cluster_state import ClusterState
+from replog.cli.cluster.cluster_state import ClusterState
 from replog.service.tables import table_scan
 from replog.testing import Sandbox
 from tests.unit.cli.conftest import CommandResult, Replog

@@ -15,12 +15,13 @@ import trio.testing
 from crc32c import crc32c
 
 import replog
+from replog.cli.data import log_appender
 from replog.cli.data.log import tail
 from replog.cli.data.log_append import append
 from replog.cli.data.log_list import list_logs
 from replog.cli.data.watch import watch
 from replog.cli.kit.runner import cause_of
-from replog.cli.support import log_appender, payloads
+from replog.cli.support import payloads
 from replog.cli.support.log_records import print_records
 from replog.gateway.events import LogEvents
 from replog.gateway.problems import Problem

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import trio
 
-from replog.cli.support import catch_up_wait
-from replog.cli.support.catch_up_wait import is_near
+from replog.cli.cluster import catch_up_wait
+from replog.cli.cluster.catch_up_wait import is_near
 from replog.client.admin.cluster_report import MemberReport, judge
 from replog.client.admin.status_poll import ClusterObservation
 from replog.errors import Unavailable

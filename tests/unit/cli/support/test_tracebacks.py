@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from replog.cli.support.node_log_tracebacks import TracebackReader
+from replog.cli.node.node_log_tracebacks import TracebackReader
 
 
 def test_the_reader_skips_earlier_runs_and_other_lines_and_waits_for_a_whole_line(tmp_path: Path) -> None:

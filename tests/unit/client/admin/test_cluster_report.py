@@ -5,9 +5,9 @@ from typing import Any
 import attrs
 import pytest
 
+from replog.cli.cluster.catch_up_wait import is_near
 from replog.cli.cluster.status import exit_code
 from replog.cli.kit.exit_codes import ExitCode
-from replog.cli.support.catch_up_wait import is_near
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
 from replog.client.admin.upgrade import upgrade_status_of
 from replog.wire.connection_byte_counters import HANGS

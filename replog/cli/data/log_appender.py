@@ -13,14 +13,13 @@ import trio
 
 from replog import errors
 from replog.cli.kit.printing import print_note
+from replog.cli.support import payloads
 from replog.client import Client
 from replog.operations.data.json_log import encode_extend
 from replog.service.calls import rejections
 from replog.service.calls.methods import is_rejection
 from replog.service.values.value_codecs import unpack
 from replog.support.text_file_decoding import LineDecoder
-
-from . import payloads
 
 BATCH_LINES_MAX: Final = 2_000
 CHUNKS_AHEAD_MAX: Final = 3

@@ -15,12 +15,11 @@ from cyclopts import Parameter
 
 from replog.cli.kit.options import Seconds
 from replog.cli.kit.printing import print_note, stderr_console
+from replog.cli.support.status_table import fetching_text
 from replog.client import Client, Members
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, is_catching_up, lag_of
 from replog.client.admin.status_poll import poll_cluster
 from replog.errors import Unavailable
-
-from .status_table import fetching_text
 
 ASK_S = 5.0
 """The timeout of one request to the cluster. While there is no leader, the request is retried and the reason printed.

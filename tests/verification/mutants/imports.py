@@ -8,7 +8,7 @@ MUTANTS = (
     Mutant(
         "an import reads an escaped backslash and N as None",
         0,
-        (Change("cli/support/import_csv.py", "if cell != null]", "if copy_text.unescaped(cell) != null != cell]"),),
+        (Change("cli/table_files/import_csv.py", "if cell != null]", "if copy_text.unescaped(cell) != null != cell]"),),
         tests=TESTS,
     ),
     Mutant(
@@ -32,13 +32,13 @@ MUTANTS = (
     Mutant(
         "an import accepts a JSON array that is cut off",
         0,
-        (Change("cli/support/import_json.py", 'not in ("lines", "end")', 'not in ("lines", "end", "after item")'),),
+        (Change("cli/table_files/import_json.py", 'not in ("lines", "end")', 'not in ("lines", "end", "after item")'),),
         tests=TESTS,
     ),
     Mutant(
         "an import asks about thousands only between semicolons",
         0,
-        (Change("cli/support/import_csv.py", 'self._separator in ";\\t"', 'self._separator == ";"'),),
+        (Change("cli/table_files/import_csv.py", 'self._separator in ";\\t"', 'self._separator == ";"'),),
         tests=TESTS,
     ),
     Mutant(

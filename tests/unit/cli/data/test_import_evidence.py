@@ -9,7 +9,7 @@ from typing import Any, NotRequired, TypedDict
 
 import pytest
 
-from replog.cli.support import import_dates
+from replog.cli.table_files import import_dates
 from replog.operations.data import table_import
 from replog.service.tools.queries.import_check import AskImport
 

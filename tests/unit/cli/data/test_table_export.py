@@ -10,7 +10,7 @@ from typing import Any
 import anyio.lowlevel
 import pytest
 
-from replog.cli.support.export_formats import header_lines, row_lines
+from replog.cli.table_files.export_formats import header_lines, row_lines
 from replog.errors import Unavailable
 from replog.operations.data.table_snapshot import SnapshotPage
 from tests.unit.cli.conftest import Replog

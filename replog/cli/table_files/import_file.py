@@ -8,10 +8,9 @@ from pathlib import Path
 from typing import IO, Final
 
 from replog.cli.kit.printing import print_note
+from replog.cli.support.backup_streams import STANDARD
 from replog.support.file_status import is_file
 from replog.support.text_file_decoding import SAVE_OR_NAME_ENCODING, LineDecoder, read_chunks
-
-from .backup_streams import STANDARD
 
 RECORD_CHARACTERS_MAX: Final = 64 * 2**20
 """No request can be larger. The limit bounds the memory if a file has no line ends, or a quote is never closed."""

@@ -1,0 +1,1 @@
+"""The file formats of ``replog table import`` and ``replog table export``."""

@@ -15,7 +15,7 @@ from cyclopts import Parameter
 
 from replog.cli.kit.options import Seconds
 from replog.cli.kit.printing import print_note, stderr_console
-from replog.cli.support.status_table import fetching_text
+from replog.cli.views.status_table import fetching_text
 from replog.client import Client, Members
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, is_catching_up, lag_of
 from replog.client.admin.status_poll import poll_cluster

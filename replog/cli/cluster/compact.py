@@ -13,9 +13,9 @@ from replog.cli.kit.console import shown
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli.kit.printing import print_json, print_note, print_text, warn
-from replog.cli.support.erasure_view import JobCounter, erasure_fields, print_erasure, warn_of_history
-from replog.cli.support.progress import bytes_progress
-from replog.cli.support.status_table import format_bytes
+from replog.cli.views.erasure_view import JobCounter, erasure_fields, print_erasure, warn_of_history
+from replog.cli.views.progress import bytes_progress
+from replog.cli.views.status_table import format_bytes
 from replog.client.admin.requests import ask_cluster
 from replog.errors import ConfigError, Refused
 from replog.operations.admin.erasure import erase_cluster

@@ -15,7 +15,7 @@ from cyclopts import Parameter
 
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli.kit.printing import print_json, print_line, print_note
-from replog.cli.support.slow_slots_view import answered
+from replog.cli.views.slow_slots_view import answered
 from replog.client.admin.status_poll import ClusterObservation, ask_part, poll_cluster, report_fields
 
 

@@ -11,8 +11,8 @@ from replog.cli.kit.options import AsJson, WholeNumber
 from replog.cli.kit.printing import print_json, print_line, print_note
 from replog.cli.kit.signals import cleaning_up_on_termination
 from replog.cli.support.machine_loader import load_machine
-from replog.cli.support.progress import bytes_progress
-from replog.cli.support.replay_view import (
+from replog.cli.views.progress import bytes_progress
+from replog.cli.views.replay_view import (
     FirstBackup,
     LogEndpoints,
     ReplayedArchive,

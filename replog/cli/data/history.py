@@ -10,8 +10,8 @@ from replog.cli.kit.options import AsJson
 from replog.cli.kit.printing import print_json, print_line, print_note
 from replog.cli.kit.signals import cleaning_up_on_termination
 from replog.cli.support.machine_loader import load_machine
-from replog.cli.support.progress import bytes_progress
-from replog.cli.support.replay_view import (
+from replog.cli.views.progress import bytes_progress
+from replog.cli.views.replay_view import (
     FirstBackup,
     LogEndpoints,
     ReplayedArchive,
@@ -24,7 +24,7 @@ from replog.cli.support.replay_view import (
     step_line,
     warn_of_missing_end,
 )
-from replog.cli.support.row_view import json_text
+from replog.cli.views.row_view import json_text
 lazy from replog.operations.backup.write_journal import journaled_replay
 lazy from replog.service.tools.replay.stored_values import StoredValues
 

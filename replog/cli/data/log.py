@@ -9,16 +9,16 @@ from cyclopts import Parameter
 
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
 from replog.cli.kit.printing import print_json, print_line, print_note
-from replog.cli.support.status_table import unavailable
+from replog.cli.views.status_table import unavailable
 from replog.client import Client, ClientOptions, connect
 from replog.client.admin.cluster_report import ClusterReport
 from replog.client.admin.requests import ask_acknowledged
 from replog.client.admin.status_poll import survey
 from replog.client.log_subscription import through_outages
 from replog.errors import Compacted, ConfigError
-lazy from replog.cli.support.entry_view import entry_fields, entry_line
-lazy from replog.cli.support.log_records import print_records
-lazy from replog.cli.support.logged_calls import ArgumentConverter, LoggedCall, calls_in
+lazy from replog.cli.views.entry_view import entry_fields, entry_line
+lazy from replog.cli.views.log_records import print_records
+lazy from replog.cli.views.logged_calls import ArgumentConverter, LoggedCall, calls_in
 lazy from replog.service.tools.json.cli_values import closest
 
 LINES = 10

@@ -10,8 +10,8 @@ from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT, FailedTimer
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli.kit.printing import print_json, print_line, print_note
-from replog.cli.support.logged_calls import shortened
-from replog.cli.support.row_view import json_text
+from replog.cli.views.logged_calls import shortened
+from replog.cli.views.row_view import json_text
 from replog.client import connect
 from replog.operations.data.data_reader import PARKED_CURSOR, DataReader, PendingTimer, TimerPage, bytes_text, time_text
 from replog.service.calls.methods import decode_request

@@ -13,7 +13,7 @@ from replog.cli.support import payloads
 from replog.cli.support.arguments import as_usage_error
 from replog.errors import CommandFailed
 from replog.support.size_groups import change_groups
-lazy from replog.cli.support.log_records import print_records
+lazy from replog.cli.views.log_records import print_records
 lazy from replog.client import Client, ClientOptions, WatchBatch, connect
 lazy from replog.operations.data.json_log import LOG_MARK
 

@@ -11,8 +11,8 @@ import attrs
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import AsJson, Range
 from replog.cli.kit.printing import print_json, print_text
-from replog.cli.support.entry_view import entry_fields, entry_line, members_text
-from replog.cli.support.progress import passes_progress
+from replog.cli.views.entry_view import entry_fields, entry_line, members_text
+from replog.cli.views.progress import passes_progress
 from replog.paxos.ballot import node_name
 lazy from replog.storage.datadir.inspection import DirectoryReport, LogReport, SlotReport, StateReport, VerifyReport
 lazy from replog.storage.datadir.inspection import inspect as inspect_directory

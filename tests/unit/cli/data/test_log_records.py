@@ -22,7 +22,7 @@ from replog.cli.data.log_list import list_logs
 from replog.cli.data.watch import watch
 from replog.cli.kit.runner import cause_of
 from replog.cli.support import payloads
-from replog.cli.support.log_records import print_records
+from replog.cli.views.log_records import print_records
 from replog.gateway.events import LogEvents
 from replog.gateway.problems import Problem
 from replog.operations.data.json_log import JsonLogReader, ReadRejected

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from replog.cli.support.row_view import changed_text
+from replog.cli.views.row_view import changed_text
 
 
 @pytest.mark.parametrize(

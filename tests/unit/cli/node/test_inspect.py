@@ -259,7 +259,7 @@ def test_a_long_check_shows_its_progress_on_stderr(
     state.flush()
     state.end_flush()
     state.close()
-    monkeypatch.setattr("replog.cli.support.progress._LINE_EVERY_S", 0.0)
+    monkeypatch.setattr("replog.cli.views.progress._LINE_EVERY_S", 0.0)
     done = replog(command, directory, "--json")
     pages = [line for line in done.err.splitlines() if "pages" in line]
     assert (len(set(pages)) > 5, pages[-1].endswith("1,500 of 1,500 rows")) == (True, True)

@@ -3,7 +3,7 @@
 import msgspec
 
 from replog.apply.submission_format import Commands, OpenSession
-from replog.cli.support.entry_view import PREVIEW_CHARACTERS, entry_fields, entry_line, preview
+from replog.cli.views.entry_view import PREVIEW_CHARACTERS, entry_fields, entry_line, preview
 from replog.paxos.ballot import NodeId
 from replog.paxos.membership import Member, Membership
 from replog.paxos.values import NO_OP, Batch, encode_value

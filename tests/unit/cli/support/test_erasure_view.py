@@ -3,7 +3,7 @@
 import pytest
 
 from replog.apply.erasure_mark import ErasureMark
-from replog.cli.support.erasure_view import print_erasure
+from replog.cli.views.erasure_view import print_erasure
 from replog.operations.admin.erasure import ErasureResult
 
 

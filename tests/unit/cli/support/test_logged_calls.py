@@ -8,7 +8,7 @@ import msgspec
 from replog.apply.idempotency_table import encode_keyed
 from replog.apply.repairs import RowImport, RowRepair, TimerRepair
 from replog.apply.submission_format import Commands, Repairs
-from replog.cli.support.logged_calls import ASKED_BYTES_MAX, ArgumentConverter, calls_in
+from replog.cli.views.logged_calls import ASKED_BYTES_MAX, ArgumentConverter, calls_in
 from replog.service.calls.method_lookup import method_of
 from replog.service.values import keys
 from replog.service.values.value_codecs import pack

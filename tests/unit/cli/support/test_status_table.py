@@ -9,7 +9,7 @@ from rich.console import Console
 
 from replog.cli.kit import print_text
 from replog.cli.kit.console import shown
-from replog.cli.support.status_table import COLUMNS, format_bytes, format_offset, member_table, render_cluster, short_id
+from replog.cli.views.status_table import COLUMNS, format_bytes, format_offset, member_table, render_cluster, short_id
 from replog.client.admin.cluster_report import MemberReport, judge
 from tests.unit.cli.clusters import down, up
 

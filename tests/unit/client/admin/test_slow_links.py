@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 import pytest
 
-from replog.cli.support.status_table import round_trips_line
+from replog.cli.views.status_table import round_trips_line
 from replog.client.admin.cluster_report import MemberReport, judge
 from tests.unit.cli.clusters import up
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from replog.cli.support.status_table import membership_line, saved_lines, state_text
+from replog.cli.views.status_table import membership_line, saved_lines, state_text
 from replog.client.admin import status_poll
 from replog.client.admin.cluster_report import SavedReport
 from replog.client.admin.status_poll import REFORMATTED, survey

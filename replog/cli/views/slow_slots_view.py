@@ -9,9 +9,10 @@ from rich.table import Table
 from replog.cli.kit.console import shown
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.printing import new_table, print_json, print_note, print_table, stdout_console
-from replog.cli.support.status_table import unavailable
 from replog.client.admin.status_poll import ClusterObservation, poll_cluster
 from replog.wire.status import SlowSlot
+
+from .status_table import unavailable
 
 SHOWN = 20
 _DROP_ORDER = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 from cyclopts import Parameter
 from rich.table import Table
 
+from replog.cli.inputs.machine_loader import find_modules_here
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import AsJson, Range, WholeNumber
 from replog.cli.kit.printing import (
@@ -16,7 +17,6 @@ from replog.cli.kit.printing import (
     print_text,
 )
 from replog.cli.node.sim import print_timer_failures, print_violation, showing_progress
-from replog.cli.support.machine_loader import find_modules_here
 from replog.errors import ConfigError
 from replog.support.manual import DOCS
 from replog.support.wording import counted

@@ -11,11 +11,11 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
+from replog.cli.inputs import payloads
+from replog.cli.inputs.machine_loader import find_modules_here
+from replog.cli.inputs.service_calls import ServiceCalls
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.printing import print_note
-from replog.cli.support import payloads
-from replog.cli.support.machine_loader import find_modules_here
-from replog.cli.support.service_calls import ServiceCalls
 from replog.client import Client, Consistency
 from replog.errors import ConfigError, ReplogError
 from replog.service.calls.methods import is_rejection

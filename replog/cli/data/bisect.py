@@ -6,11 +6,11 @@ from typing import Annotated, Any
 import attrs
 from cyclopts import Parameter
 
+from replog.cli.inputs.machine_loader import load_machine
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import AsJson, WholeNumber
 from replog.cli.kit.printing import print_json, print_line, print_note
 from replog.cli.kit.signals import cleaning_up_on_termination
-from replog.cli.support.machine_loader import load_machine
 from replog.cli.views.progress import bytes_progress
 from replog.cli.views.replay_view import (
     FirstBackup,

@@ -5,11 +5,11 @@ from contextlib import ExitStack
 import attrs
 
 from replog.apply.deploys.versions import read_versions
+from replog.cli.inputs.machine_loader import load_machine
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import AsJson
 from replog.cli.kit.printing import print_json, print_line, print_note
 from replog.cli.kit.signals import cleaning_up_on_termination
-from replog.cli.support.machine_loader import load_machine
 from replog.cli.views.progress import bytes_progress
 from replog.cli.views.replay_view import (
     FirstBackup,

@@ -12,8 +12,8 @@ import msgspec
 import trio
 
 from replog import errors
+from replog.cli.inputs import payloads
 from replog.cli.kit.printing import print_note
-from replog.cli.support import payloads
 from replog.client import Client
 from replog.operations.data.json_log import encode_extend
 from replog.service.calls import rejections

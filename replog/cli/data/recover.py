@@ -6,6 +6,7 @@ from typing import Annotated, Any
 import msgspec
 from cyclopts import Parameter
 
+from replog.cli.inputs.machine_loader import machine_maker, print_replayed
 from replog.cli.kit.options import AsJson
 from replog.cli.kit.printing import (
     new_table,
@@ -19,7 +20,6 @@ from replog.cli.kit.printing import (
 )
 from replog.cli.kit.signals import cleaning_up_on_termination
 from replog.cli.node.init import keep_addresses
-from replog.cli.support.machine_loader import machine_maker, print_replayed
 from replog.errors import ConfigError
 from replog.paxos.ballot import NodeId, node_name
 from replog.wire.status import format_moment

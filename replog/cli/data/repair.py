@@ -12,10 +12,10 @@ from cyclopts import Parameter
 
 from replog.apply.inspection import PAGE_ROWS_MAX
 from replog.apply.repairs import Repair, TimerRepair, TimerRetry
+from replog.cli.inputs import payloads
+from replog.cli.inputs.arguments import parse_pairs
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli.kit.printing import print_json_with_list, print_line, print_result, reporting_result
-from replog.cli.support import payloads
-from replog.cli.support.arguments import parse_pairs
 from replog.cli.views.row_view import changed_text, json_text, row_fields, row_text
 from replog.errors import ConfigError, OutcomeUnknown
 from replog.operations.data.data_reader import PendingTimer

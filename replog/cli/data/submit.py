@@ -8,12 +8,12 @@ from typing import Annotated
 from cyclopts import Parameter
 lazy import trio
 
+from replog.cli.inputs import payloads
+from replog.cli.inputs.payloads import Hex, Lines, fields, shown
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli.kit.printing import print_json, print_line, print_note, reporting_result
 from replog.cli.kit.runner import is_trouble, trouble_of
-from replog.cli.support import payloads
-from replog.cli.support.payloads import Hex, Lines, fields, shown
 from replog.errors import CommandFailed, Lacking, ReplogError
 lazy from replog.client import Client, Receipt, connect
 

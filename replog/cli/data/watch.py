@@ -7,10 +7,10 @@ import msgspec
 from cyclopts import Parameter
 lazy import trio
 
+from replog.cli.inputs import payloads
+from replog.cli.inputs.arguments import as_usage_error
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
 from replog.cli.kit.printing import print_json, print_line, print_note
-from replog.cli.support import payloads
-from replog.cli.support.arguments import as_usage_error
 from replog.errors import CommandFailed
 from replog.support.size_groups import change_groups
 lazy from replog.cli.views.log_records import print_records

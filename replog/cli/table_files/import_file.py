@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, Final
 
+from replog.cli.inputs.backup_streams import STANDARD
 from replog.cli.kit.printing import print_note
-from replog.cli.support.backup_streams import STANDARD
 from replog.support.file_status import is_file
 from replog.support.text_file_decoding import SAVE_OR_NAME_ENCODING, LineDecoder, read_chunks
 

@@ -12,9 +12,9 @@ import trio
 from cyclopts import Parameter
 
 from replog.apply.repairs import decode_repair
+from replog.cli.inputs.backup_streams import PathOrDash, needing_space, readable_backup
 from replog.cli.kit.options import DEV_ENDPOINTS, Endpoints
 from replog.cli.kit.printing import print_line, print_note, warn
-from replog.cli.support.backup_streams import PathOrDash, needing_space, readable_backup
 from replog.errors import Refused, Unavailable
 from replog.wire.status import format_moment
 lazy from replog.operations.backup.cluster_log import with_cluster_log

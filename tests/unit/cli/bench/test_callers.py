@@ -13,7 +13,7 @@ import pytest
 import replog
 from replog.cli.bench.callers import Sender, codec_caller, payload_caller, typed_caller
 from replog.cli.bench.template import Template
-from replog.cli.support.service_calls import parse_arguments
+from replog.cli.inputs.service_calls import parse_arguments
 from replog.testing import Sandbox
 from shop_sm import Shop, ShopClient
 from tests.ports import reserved_ports

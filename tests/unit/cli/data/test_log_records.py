@@ -20,8 +20,8 @@ from replog.cli.data.log import tail
 from replog.cli.data.log_append import append
 from replog.cli.data.log_list import list_logs
 from replog.cli.data.watch import watch
+from replog.cli.inputs import payloads
 from replog.cli.kit.runner import cause_of
-from replog.cli.support import payloads
 from replog.cli.views.log_records import print_records
 from replog.gateway.events import LogEvents
 from replog.gateway.problems import Problem

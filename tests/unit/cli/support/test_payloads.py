@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from replog.cli.support import payloads
+from replog.cli.inputs import payloads
 from replog.client import Receipt
 from replog.errors import Unavailable
 from tests.unit.cli.conftest import Replog

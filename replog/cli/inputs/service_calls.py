@@ -5,9 +5,10 @@ from typing import Any
 
 import msgspec
 
-from replog.cli.support.arguments import parse_pairs
 from replog.client import Client, Consistency
 from replog.errors import CommandFailed, ConfigError, Refused
+
+from .arguments import parse_pairs
 
 
 def parse_arguments(arguments: Iterable[str]) -> dict[str, str]:

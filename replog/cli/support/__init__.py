@@ -1,1 +1,0 @@
-"""Views and utilities that several commands share."""

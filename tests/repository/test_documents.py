@@ -10,7 +10,7 @@ import pytest
 from tests.verification.mutants.catalogue import MUTANTS
 
 from .imports import ROOT, files
-from .test_layers import LAYERS
+from .test_layers import ENGINE, LAYERS
 
 PITFALL = re.compile(r"^\| (\d+) \|(.*)\|$", re.MULTILINE)
 
@@ -44,6 +44,15 @@ def test_every_rule_that_the_code_cites_is_documented() -> None:
 def test_the_architecture_page_shows_the_enforced_layers() -> None:
     drawn = re.findall(r"^ +\d+   (\w[\w ]*)$", (ROOT / "docs/internals/architecture.md").read_text(), re.MULTILINE)
     assert [tuple(layer.split()) for layer in reversed(drawn)] == list(LAYERS[:-1])
+
+
+def test_the_architecture_page_puts_each_package_in_one_group() -> None:
+    opening = (ROOT / "docs/internals/architecture.md").read_text().split("\n## ")[0]
+    cells = re.findall(r"\| (`[\w`, ]+`) \|", opening)
+    groups = [re.findall(r"\w+", cell) for cell in cells]
+    assert set(groups[0]) == ENGINE
+    listed = [name for group in groups for name in group]
+    assert sorted(listed) == sorted(name for layer in LAYERS[:-1] for name in layer)
 
 
 def test_the_files_and_names_on_the_path_of_an_order_exist() -> None:

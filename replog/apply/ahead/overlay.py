@@ -17,6 +17,7 @@ from replog.storage.state.write_buffer import (
     Changes,
     Generation,
     Row,
+    Tally,
     Window,
     merge_buffered,
     scan_by_windows,
@@ -84,11 +85,8 @@ class Overlay:
         layers = self._older.rows, self._newer.rows
         return merge_buffered(self._store.window, layers, start, stop, count, is_reverse, covered)
 
-    def key_window(
-        self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES
-    ) -> Window:
-        layers = self._older.rows, self._newer.rows
-        return merge_buffered(self._store.key_window, layers, start, stop, count, is_reverse, covered)
+    def count(self, start: bytes, stop: bytes | None, newer: Sequence[Generation] = ()) -> Tally:
+        return self._store.count(start, stop, (self._older.rows, self._newer.rows, *newer))
 
     def get_record(self, key: bytes) -> bytes | None:
         if key in (pairs := self._newer.records.pairs) or key in (pairs := self._older.records.pairs):

@@ -416,7 +416,7 @@ class _KeyWalk(TreeWalk):
 
     def _keys_of_new_shape(self, number: int, page: bytes) -> Sequence[bytes] | None:
         """Return the keys of a valid leaf without overflow values, or else None. Cache a shape that may recur."""
-        starts = self._offsets(number, page, LEAF)
+        starts = self.offsets(number, page, LEAF)
         keys = _plain_keys(page, starts)
         if keys is None:
             return None

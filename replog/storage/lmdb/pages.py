@@ -4,7 +4,8 @@ This module knows the file format of LMDB 0.9 (``MDB_page`` and ``MDB_node`` in 
 ``meta_pages`` covers the root pages. It trusts no page, and raises ``Damaged`` for an invalid one. A walk can also tell
 the kernel which pages it will read next.
 
-``page_check`` uses it to check a whole file, and ``prefetch`` to run ahead of a scan with LMDB's cursor.
+``page_check`` uses it to check a whole file, ``prefetch`` to run ahead of a scan with LMDB's cursor, and ``leaf_count``
+to count keys.
 """
 
 import functools
@@ -208,12 +209,19 @@ class TreeWalk:
         for number, at_least, below in zip(children, bounds, bounds[1:], strict=False):
             if below is not None and below <= start:
                 continue
-            nodes = self._nodes(number, self._pages.page(number, self._name), _BRANCH)
-            self._branch_pages += 1
-            separators = [key for key, _flags, _data in nodes[1:]]
-            self._check_order(number, separators, at_least, below)
-            numbers = struct.unpack(f"<{len(nodes)}Q", b"".join([data for _key, _flags, data in nodes]))
-            yield from self._leaf_groups(numbers, [at_least, *separators, below], depth - 1, start)
+            numbers, child_bounds = self.branch(number, self._pages.page(number, self._name), at_least, below)
+            yield from self._leaf_groups(numbers, child_bounds, depth - 1, start)
+
+    def branch(
+        self, number: int, page: bytes, at_least: bytes | None, below: bytes | None
+    ) -> tuple[Sequence[int], _Bounds]:
+        """Check a branch page as ``leaf`` does, and return the page numbers and key bounds of its children."""
+        nodes = self.nodes(number, page, _BRANCH)
+        self._branch_pages += 1
+        separators = [key for key, _flags, _data in nodes[1:]]
+        self.check_order(number, separators, at_least, below)
+        numbers = struct.unpack(f"<{len(nodes)}Q", b"".join([data for _key, _flags, data in nodes]))
+        return numbers, [at_least, *separators, below]
 
     def leaf_extents(self, start: bytes) -> Iterator[_Extent]:
         """Yield the runs of consecutive leaves from the key ``start`` on, without reading them."""
@@ -229,18 +237,18 @@ class TreeWalk:
             yield least, range(0)  # otherwise the search for the next large value could run far ahead of the scan
             for number in run:
                 page = self._pages.page(number, self._name)
-                if any(page[at + _FLAGS_AT] for at in self._offsets(number, page, LEAF)):
-                    yield from (one for one in self._values(self._nodes(number, page, LEAF)) if one[0] >= start)
+                if any(page[at + _FLAGS_AT] for at in self.offsets(number, page, LEAF)):
+                    yield from (one for one in self._values(self.nodes(number, page, LEAF)) if one[0] >= start)
 
     def _values(self, nodes: _Records) -> list[_Extent]:
         return [(key, self._pages.value_pages(data)) for key, flags, data in nodes if flags & BIG_DATA]
 
     def leaf(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> _Records:
         """Check a leaf page, whose keys must satisfy ``at_least <= key < below``, and return its records."""
-        nodes = self._nodes(number, page, LEAF)
+        nodes = self.nodes(number, page, LEAF)
         self._leaf_pages += 1
         self._entries += len(nodes)
-        self._check_order(number, [node[0] for node in nodes], at_least, below)
+        self.check_order(number, [node[0] for node in nodes], at_least, below)
         if values := self._values(nodes):
             headers = self._pages.ahead((key, pages[:1]) for key, pages in values)
             for _header, (_key, pages) in zip(headers, values, strict=True):
@@ -258,7 +266,7 @@ class TreeWalk:
                 f"but the counts that LMDB stored are {expected}"
             )
 
-    def _offsets(self, number: int, page: bytes, kind: int) -> tuple[int, ...]:
+    def offsets(self, number: int, page: bytes, kind: int) -> tuple[int, ...]:
         """Check the header of an LMDB page, and return the offsets of its records in key order."""
         size = len(page)
         found, _pad, flags, lower, upper = PAGE_HEADER.unpack_from(page)
@@ -274,13 +282,13 @@ class TreeWalk:
             raise Damaged(f"page {number} of LMDB's {self._name} tree has invalid record offsets")
         return offsets
 
-    def _nodes(self, number: int, page: bytes, kind: int) -> _Records:
+    def nodes(self, number: int, page: bytes, kind: int) -> _Records:
         """Parse the (key, flags, data) of each record in an LMDB page.
 
         The records must exactly fill the page from the end of its free space (LMDB's ``upper``) to its last byte.
         """
         size = len(page)
-        offsets = self._offsets(number, page, kind)
+        offsets = self.offsets(number, page, kind)
         unpack_node = _NODE.unpack_from
         node_bytes = _NODE.size
         is_leaf = kind == LEAF
@@ -307,7 +315,7 @@ class TreeWalk:
             raise Damaged(f"page {number} of LMDB's {self._name} tree has invalid record offsets")
         return [nodes[offset] for offset in offsets]
 
-    def _check_order(self, number: int, keys: list[bytes], at_least: bytes | None, below: bytes | None) -> None:
+    def check_order(self, number: int, keys: list[bytes], at_least: bytes | None, below: bytes | None) -> None:
         if self._is_integer:
             keys = [key[::-1] for key in keys]
             at_least = None if at_least is None else at_least[::-1]

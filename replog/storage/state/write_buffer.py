@@ -50,6 +50,8 @@ _WINDOW_GROWTH: Final = 4
 
 type Window = tuple[list[Row], bytes | None]
 """The first rows of a key range, and the key through which they are complete (None for the whole range)."""
+type Tally = tuple[int, bytes | None]
+"""The number of keys at the start of a range, and the key from which the rest must be counted (None: no rest)."""
 type Read = Callable[[bytes, bytes | None, int, bool, Changes], Window]
 """``read(start, stop, count, is_reverse, covered)`` returns a ``Window`` of about ``count`` rows or fewer.
 
@@ -330,11 +332,11 @@ def _merge(rows: list[Row], changes: Changes, start: bytes, stop: bytes | None, 
     merged = rows[::-1] if is_reverse else rows.copy()
     for key, value in changes.items():
         if start <= key and (stop is None or key < stop):
-            apply_change(merged, key, value)
+            _apply_change(merged, key, value)
     return merged[::-1] if is_reverse else merged
 
 
-def apply_change(rows: list[Row], key: bytes, value: bytes | None) -> None:
+def _apply_change(rows: list[Row], key: bytes, value: bytes | None) -> None:
     """Insert or replace the row ``key`` among rows in ascending order, or delete it if ``value`` is None."""
     at = bisect_left(rows, (key,))
     is_stored = at < len(rows) and rows[at][0] == key

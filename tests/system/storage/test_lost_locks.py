@@ -15,7 +15,7 @@ READS = {
     "get": lambda store: store.get(b"b"),
     "get_all": lambda store: store.get_all([b"a", b"b"]),
     "scan": lambda store: list(store.scan(b"", None)),
-    "count": lambda store: store.key_window(b"", b"z", 8, False),
+    "count": lambda store: store.count(b"", b"z"),
 }
 
 

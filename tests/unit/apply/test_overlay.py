@@ -6,6 +6,7 @@ from collections import deque
 import pytest
 
 from replog.apply.ahead.overlay import Overlay
+from replog.apply.execution.state_access import Reader
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.write_buffer import scan_by_windows
 
@@ -43,8 +44,7 @@ def test_an_overlay_agrees_with_a_dict(seed, tmp_path):
                 row for row in rows if row[0] >= start
             ]
             assert list(scan_by_windows(overlay.window, b"", None, is_reverse=True)) == rows[::-1]
-            keys = [key for key, _ in scan_by_windows(overlay.key_window, b"", None, is_reverse=False)]
-            assert keys == [key for key, _ in rows]
+            assert Reader(overlay).count(b"") == len(rows)
             assert list(store.scan(b"", None)) == sorted(row for row in chosen.items() if row[1] is not None)
             assert list(overlay.scan_records(prefix, start)) == [
                 row for row in rows if row[0] >= start and row[0].startswith(prefix)

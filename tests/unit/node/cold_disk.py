@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from replog.storage.lmdb.leaf_count import LeafCounter
 from replog.storage.state import environment
 from replog.storage.state.lmdb_store import LmdbStateStore
 from replog.storage.state.row_checksums import DATA, RECORDS
@@ -30,11 +31,14 @@ class _Observed:
     def __exit__(self, *_):
         self._inner.abort()
 
-    def get(self, key):
-        return self._inner.get(self._read(key))
+    def get(self, key, *arguments):
+        return self._inner.get(self._read(key), *arguments)
 
     def cursor(self, *tree):
         return _Observed(self._inner.cursor(*tree), self._read)
+
+    def set_key(self, key):
+        return self._inner.set_key(self._read(key))
 
     def iternext(self, **options):
         return (item for item in self._inner.iternext(**options) if self._read(self._inner.key()))
@@ -67,17 +71,25 @@ class ColdDisk:
         def cold_begin(env, tree=None):
             return _Observed(begin(env, tree), partial(self._read, RECORDS if tree is state.trees[RECORDS] else DATA))
 
+        def cold_read(offset, length):
+            self._read_pages({-offset})  # negative, to differ from the pages of the rows
+            return state.space.read(offset, length)
+
+        patch.setattr(environment, "LeafCounter", lambda _read, *others: LeafCounter(cold_read, *others))
         patch.setattr(state, "get", cold_get)
         patch.setattr(state, "_begin", lambda tree: cold_begin(state._env, state.trees[tree]))
         patch.setattr(environment, "begin_reading", cold_begin)
         patch.setattr(environment, "monotonic", clock)
 
     def _read(self, tree: int, key: bytes) -> bytes:
-        missing = set(self._pages.get((tree, key), ())) - self._cached
+        self._read_pages(set(self._pages.get((tree, key), ())))
+        return key
+
+    def _read_pages(self, pages: set[int]) -> None:
+        missing = pages - self._cached
         self._cached |= missing
         self._reads += len(missing)
         self._clock.now_s += READ_S * len(missing)
-        return key
 
     def take_reads(self) -> int:
         """Return how many pages were read since the last call, and evict them unless ``keeps_pages`` is set."""

@@ -120,20 +120,13 @@ def test_one_checksum_over_many_rows_detects_any_bit_flip() -> None:
             assert not are_sound([*rows[:at], (flipped[: len(key)], flipped[len(key) :]), *rows[at + 1 :]])
 
 
-def test_a_count_verifies_only_the_rows_that_it_counts(store: LmdbStateStore, path: Path) -> None:
+def test_a_count_verifies_only_the_rows_at_the_ends_of_its_range(store: LmdbStateStore, path: Path) -> None:
     key, count = flip_row(path, 700), Reader(store).count
-    assert count(b"row/", stop=key) == 700
-    store.write({key: None})
-    assert count(b"row/") == len(list(store.scan(b"row/", b"row0")))
-
-
-def test_a_count_goes_on_after_a_window_of_large_rows(tmp_path: Path) -> None:
-    with closing(LmdbStateStore.open(tmp_path)) as store:
-        store.write({b"row/%d" % number: bytes(2**20) for number in range(12)})
-        store.begin_flush(1)
-        store.flush()
-        store.end_flush()
-        assert len(store.key_window(b"row/", b"row0", 32, False)[0]) < 12 == Reader(store).count(b"row/")
+    assert count(b"row/") == 3 * SCRUB_ROWS
+    with pytest.raises(Damaged):
+        count(b"row/", stop=key)
+    with pytest.raises(Damaged):
+        count(b"row/", start=key + b"\0")
 
 
 def test_get_all_prefers_a_write_to_one_that_is_being_flushed(tmp_path: Path) -> None:
@@ -156,8 +149,6 @@ def test_reading_a_corrupt_row_raises_an_error_with_advice(store: LmdbStateStore
         store.get(key)
     with pytest.raises(Damaged, match=message):
         store.get_all([b"row/00000701", key])
-    with pytest.raises(Damaged, match=message):
-        Reader(store).count(b"row/")
     with pytest.raises(Damaged, match=message):
         dict(store.scan(b"", None))
     with pytest.raises(Damaged, match=message):

@@ -60,7 +60,7 @@ class LeafCounter:
         self._walk = TreeWalk(PageReader(read, 0, page_size), tree, _NAME)
         self._branches: dict[_Subtree, _Branch] = {}
         self._counts: dict[int, int] = {}
-        """The number of keys below each page that has been counted whole."""
+        """The number of keys below each page that lay between two others in a counted range."""
 
     def count(self, start: bytes, stop: bytes | None, is_late: Callable[[], bool]) -> tuple[int, bytes | None]:
         """Return the number of keys at the start of a range, and the key from which the rest must be counted, or None.
@@ -98,19 +98,19 @@ class LeafCounter:
         total = 0
         for position in range(lowest, highest + 1):
             number = branch.children[position]
-            child_first = first[1:] if position == lowest and first is not None else None
-            child_end = end[1:] if position == highest and end is not None else None
-            is_whole = child_first is None and child_end is None
-            if is_whole and (known := self._counts.get(number)):
+            is_inner = lowest < position < highest
+            if is_inner and (known := self._counts.get(number)):
                 total += known
                 continue
             if position > lowest and is_late():
                 return total, branch.bounds[position]
+            child_first = first[1:] if position == lowest and first is not None else None
+            child_end = end[1:] if position == highest and end is not None else None
             count, rest = self._count_between(branch.child(position), depth - 1, child_first, child_end, is_late)
             total += count
             if rest is not None:
                 return total, rest
-            if is_whole and len(self._counts) < _COUNTED_PAGES_MAX:
+            if is_inner and len(self._counts) < _COUNTED_PAGES_MAX:
                 self._counts[number] = count
         return total, None
 
@@ -196,10 +196,12 @@ class LeafCounter:
         number, at_least, below = leaf
         found, _pad, flags, lower, upper = PAGE_HEADER.unpack_from(page)
         is_leaf = found == number and flags == LEAF and len(page) == self._page_size
-        if is_leaf and PAGE_HEADER.size < lower <= upper < len(page) - NODE_HEADER_BYTES and not lower % 2:
+        last_start = len(page) - NODE_HEADER_BYTES
+        if is_leaf and PAGE_HEADER.size < lower <= upper < last_start and not lower % 2:
             last, following = _TWO_OFFSETS.unpack_from(page, lower - 2)
-            may_be_too_low = following >= upper and self._may_be_lost(page, lower, following)
-            if not may_be_too_low and last >= upper and self._is_last_row(page, lower, last, at_least, below):
+            may_be_too_low = upper <= following <= last_start and self._may_be_lost(page, lower, following)
+            is_last_valid = upper <= last <= last_start and self._is_last_row(page, lower, last, at_least, below)
+            if not may_be_too_low and is_last_valid:
                 return int(lower - PAGE_HEADER.size) // 2
         keys = [key for key, _flags, _data in self._walk.nodes(number, page, LEAF)]
         self._walk.check_order(number, keys, at_least, below)
@@ -207,7 +209,7 @@ class LeafCounter:
 
     def _is_last_row(self, page: bytes, lower: int, offset: int, at_least: bytes | None, below: bytes | None) -> bool:
         """Return whether the last offset repeats no other, and leads to a valid row within the leaf's bounds."""
-        if page.find(page[lower - 2 : lower], PAGE_HEADER.size) < lower - 2 or offset > len(page) - NODE_HEADER_BYTES:
+        if page.find(page[lower - 2 : lower], PAGE_HEADER.size) < lower - 2:
             return False
         value_bytes, _flags, key_bytes = _LEAF_NODE.unpack_from(page, offset)
         value_at = offset + NODE_HEADER_BYTES + key_bytes
@@ -219,11 +221,14 @@ class LeafCounter:
         """Return whether the offset after the last one may lead to a record that no earlier offset leads to."""
         first_at = page.find(page[lower : lower + 2], PAGE_HEADER.size)
         is_repeat = first_at < lower and not first_at % 2
-        if is_repeat or offset > len(page) - NODE_HEADER_BYTES:
+        if is_repeat:
             return False
         value_bytes, flags, key_bytes = _LEAF_NODE.unpack_from(page, offset)
+        if flags:  # a data row has no other flag
+            return bool(flags == BIG_DATA)
         value_at = offset + NODE_HEADER_BYTES + key_bytes
-        return flags == BIG_DATA or self._is_sound(_key_at(page, offset), page[value_at : value_at + value_bytes])
+        fits = value_at + value_bytes <= len(page)
+        return fits and self._is_sound(_key_at(page, offset), page[value_at : value_at + value_bytes])
 
 
 def _key_at(page: bytes, offset: int) -> bytes:

@@ -10,7 +10,7 @@ import pytest
 import replog
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import LOGGED_RESULTS, IndexState
-from replog.apply.submission_format import AbortActivation, ActivateCluster, MigrateStep, Tick
+from replog.apply.submission_format import AbortActivation, ActivateCluster, ActivateMachine, MigrateStep, Reindex, Tick
 from replog.service.tables import table_scan
 from replog.service.versions import index_upkeep
 from replog.testing import Sandbox
@@ -314,6 +314,18 @@ def test_a_leader_rebuilds_a_mismatched_index_only_once(monkeypatch):
         assert (replicas.call(Users.find, "ann1") == [1]) == is_rebuilt
 
 
+def test_a_reindex_corrects_an_index_that_the_leader_does_not_rebuild_again(monkeypatch):
+    replicas = deployed(cls := service(through_library), cls, many())
+    for function in str.upper, lower:
+        monkeypatch.setattr(Library, "function", function)
+        compare_all(replicas.appliers[0])
+        replicas.run(Tick())
+        build(replicas)
+    replicas.run(Reindex(1, 0))
+    build(replicas)
+    assert replicas.call(Users.find, "ann1") == [1]
+
+
 def test_a_starting_node_does_not_use_an_index_that_its_first_rows_lack(monkeypatch):
     replicas = deployed(cls := service(through_library), cls, many(3))
     monkeypatch.setattr(Library, "function", lower)
@@ -396,3 +408,59 @@ def test_a_deploy_in_the_middle_of_an_activation_is_built_after_it():
     sandbox.upgrade()
     assert sandbox.call(Users.find, "ann1") == [1]
     assert not sandbox._applier.versions.unready_indexes
+
+
+def test_a_preparation_starts_again_after_a_leader_with_another_function_that_ran_no_step():
+    def converting(function):
+        class Second(replog.Service, version=2, previous=service(function)):
+            users = replog.Table[int, str]()
+            users.migrate(to=2, old=str, up=same)
+            found = replog.Table[str, int]()
+            by_name = users.index(function)
+
+        return Second
+
+    replicas = Replicas(converting(lower)(), converting(same)())
+    applier = replicas.appliers[0]
+    for number, name in enumerate(many(70)):
+        replicas.call(Users.put, number, name)
+    replicas.run(ActivateMachine(2, 1))
+    for number in range(3):  # the rows, and the first entries
+        replicas.run(MigrateStep(2, number))
+    assert applier.versions.is_preparing
+    replicas.call(Users.put, 0, "Abe", leader=1)
+    while progress := applier.versions.migration:
+        replicas.run(MigrateStep(2, progress.steps))
+    assert (applier.versions.machine, compare_all(applier)) == (2, None)
+
+
+def dropping(function):
+    class First(service(function)):
+        owners = replog.Table[int, str]()
+
+        @replog.command
+        def own(self, number: int, name: str) -> None:
+            self.owners[number] = name
+
+    class Second(replog.Service, version=2, previous=First, drops=["users", "found"]):
+        owners = replog.Table[int, list[int]]()
+        owners.migrate(to=2, old=str, up=lambda name: [number for number, _ in First.by_name.find(name)])
+
+        @replog.query
+        def numbers(self) -> list[list[int]]:
+            return list(self.owners.values())
+
+    return First, Second
+
+
+@pytest.mark.filterwarnings("ignore:the conversion of owners reads users")
+def test_a_preparation_pauses_if_an_index_of_a_dropped_table_is_not_ready():
+    old, mistaken = dropping(same)
+    _, corrected = dropping(lower)
+    sandbox = filled(old, many(2))
+    sandbox.call(old.own, 0, "ann1")
+    sandbox.upgrade(mistaken(), steps=1)
+    with pytest.raises(replog.CommandFailed, match="the index by_name is not ready"):
+        sandbox.upgrade(corrected())
+    sandbox.upgrade()
+    assert sandbox.call(corrected.numbers) == [[1]]

@@ -190,6 +190,21 @@ class CorruptFile:
         return [*range(page, page + lower), *[page + 12] * 30, *records]
 
 
+@pytest.mark.parametrize("change", [-2, 2], ids=["too short", "too long"])
+def test_a_leaf_with_a_wrong_number_of_offsets_is_found(store: LmdbStateStore, change: int) -> None:
+    file = CorruptFile(store, Random(0))
+    assert file.count(b"0", b"z", is_late=False) == len(file.keys)
+    for page in sorted(file.read_pages):
+        _, _, flags, lower, upper = PAGE_HEADER.unpack_from(file.data, page)
+        if flags == 2 and lower < upper:
+            intact = file.data[page : page + file.page_size]
+            file.data[page + 12 : page + 14] = (lower + change).to_bytes(2, "little")
+            file.data[page + lower : page + lower + 2] = (upper + 2).to_bytes(2, "little")  # inside the first record
+            with pytest.raises(Damaged):
+                file.count(b"0", b"z", is_late=False)
+            file.data[page : page + file.page_size] = intact
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", long_except(range(20), [0]))
 def test_a_flipped_bit_gives_the_right_count_or_an_error(store: LmdbStateStore, seed: int) -> None:

@@ -238,6 +238,18 @@ def test_a_leader_with_the_same_functions_continues_the_build():
     assert build(replicas, leader=1) == 2
 
 
+def test_a_returning_leader_forgets_the_items_that_its_earlier_steps_have_cached():
+    cls, twin = (service(letters, has_items=True) for _ in range(2))
+    replicas = Replicas(cls(), twin(), Users())
+    replicas.call(Users.put, 0, "abcdefghijklmnopqrstuvwxyz")
+    replicas.run(Tick(), leader=2)
+    step(replicas)
+    replicas.call(Users.put, 0, "abc", leader=2)
+    step(replicas, leader=1)
+    build(replicas)
+    assert entries(replicas.stores[0]) == fresh_entries(cls, {0: "abc"})
+
+
 def test_a_step_ends_when_its_time_is_over():
     replicas = deployed(Users, service(lower), many())
     replicas.aheads[0].executor.gate.clock = count().__next__
@@ -247,6 +259,20 @@ def test_a_step_ends_when_its_time_is_over():
 def test_the_index_of_an_empty_table_and_a_new_unique_flag_need_no_build():
     assert not build(deployed(Users, service(lower), []))
     assert not build(deployed(service(lower), service(lower, unique=True), many()))
+
+
+def test_an_emptied_table_loses_the_entries_of_another_function():
+    replicas = deployed(service(same), service(lower), ["Ann"])
+    replicas.call(Users.put, 0, None)
+    replicas.run(Tick(), leader=1)
+    build(replicas, leader=1)
+    assert entries(replicas.stores[0]) == {}
+
+
+def test_a_node_with_another_function_does_not_read_the_leaders_entries():
+    replicas = deployed(service(same), service(lower), many())
+    build(replicas)
+    assert (replicas.ask(1, Users.find, "Ann1"), replicas.ask(1, Users.find, "ann1")) == ([1], [])
 
 
 def test_a_node_with_another_function_passes_its_queries_on():
@@ -410,21 +436,38 @@ def test_a_deploy_in_the_middle_of_an_activation_is_built_after_it():
     assert not sandbox._applier.versions.unready_indexes
 
 
-def test_a_preparation_starts_again_after_a_leader_with_another_function_that_ran_no_step():
-    def converting(function):
-        class Second(replog.Service, version=2, previous=service(function)):
-            users = replog.Table[int, str]()
-            users.migrate(to=2, old=str, up=same)
-            found = replog.Table[str, int]()
-            by_name = users.index(function)
+def converting(function):
+    class Second(replog.Service, version=2, previous=service(function)):
+        users = replog.Table[int, str]()
+        users.migrate(to=2, old=str, up=same)
+        found = replog.Table[str, int]()
+        by_name = users.index(function)
 
-        return Second
+    return Second
 
+
+def activated(names):
+    """Return replicas with two index functions, whose first has stored the names and begun to prepare version 2."""
     replicas = Replicas(converting(lower)(), converting(same)())
-    applier = replicas.appliers[0]
-    for number, name in enumerate(many(70)):
+    for number, name in enumerate(names):
         replicas.call(Users.put, number, name)
     replicas.run(ActivateMachine(2, 1))
+    return replicas
+
+
+def test_an_index_that_changes_during_a_migration_may_lack_entries():
+    replicas = activated(many(2))
+    applier = replicas.appliers[0]
+    while applier.versions.is_preparing:
+        replicas.run(MigrateStep(2, applier.versions.migration.steps))
+    assert not applier.versions.unready_indexes
+    replicas.run(Tick(), leader=1)
+    assert [one.state for one in applier.versions.unready_indexes] == [IndexState.INCOMPLETE]
+
+
+def test_a_preparation_starts_again_after_a_leader_with_another_function_that_ran_no_step():
+    replicas = activated(many(70))
+    applier = replicas.appliers[0]
     for number in range(3):  # the rows, and the first entries
         replicas.run(MigrateStep(2, number))
     assert applier.versions.is_preparing

@@ -71,11 +71,11 @@ class ColdDisk:
         def cold_begin(env, tree=None):
             return _Observed(begin(env, tree), partial(self._read, RECORDS if tree is state.trees[RECORDS] else DATA))
 
-        def cold_read(offset, length):
+        def cold_read(read, offset, length):
             self._read_pages({-offset})  # negative, to differ from the pages of the rows
-            return state.space.read(offset, length)
+            return read(offset, length)
 
-        patch.setattr(environment, "LeafCounter", lambda _read, *others: LeafCounter(cold_read, *others))
+        patch.setattr(environment, "LeafCounter", lambda read, *others: LeafCounter(partial(cold_read, read), *others))
         patch.setattr(state, "get", cold_get)
         patch.setattr(state, "_begin", lambda tree: cold_begin(state._env, state.trees[tree]))
         patch.setattr(environment, "begin_reading", cold_begin)

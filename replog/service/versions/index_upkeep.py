@@ -32,7 +32,7 @@ from .index_repair import delete_if_stale
 from .migration import KeyRange, StepLimit
 from .preparation import row_name
 
-STEP_KEYS_MAX: Final = 16_384
+BUILD_KEYS_MAX: Final = 16_384
 """The most rows or entries of one step. On a node, a step also has a time limit."""
 _COMPARED_ENTRIES_MAX: Final = 256
 
@@ -120,7 +120,7 @@ def build_step(frame: Frame, cursor: bytes, has_run_last_step: bool, is_late: Ca
     if not (cursor and has_run_last_step):
         clear_entry_caches(frame.layout)
     ranges = _ranges(frame, frame.state.versions.unready_indexes[0])
-    return migration.checked_step(frame, ranges, cursor, StepLimit(STEP_KEYS_MAX, is_late))
+    return migration.checked_step(frame, ranges, cursor, StepLimit(BUILD_KEYS_MAX, is_late))
 
 
 def _ranges(frame: Frame, record: IndexRecord) -> list[KeyRange]:

@@ -22,7 +22,7 @@ NOT_READY = "IndexNotReady: the index by_name is not ready"
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
-    monkeypatch.setattr(index_upkeep, "STEP_KEYS_MAX", 3)
+    monkeypatch.setattr(index_upkeep, "BUILD_KEYS_MAX", 3)
     monkeypatch.setattr(table_scan, "SCANNED_ROWS_MAX", 8)
 
 
@@ -210,7 +210,7 @@ def test_a_harmless_rewrite_takes_one_pass_and_writes_nothing():
 
 @pytest.mark.parametrize("function", [lower, lambda number, name: name if number % 7 else name.lower()])
 def test_a_step_finds_each_wrong_entry_in_a_large_batch(monkeypatch, function):
-    monkeypatch.setattr(index_upkeep, "STEP_KEYS_MAX", 40)
+    monkeypatch.setattr(index_upkeep, "BUILD_KEYS_MAX", 40)
     names = [name if number % 5 == 0 else name.lower() for number, name in enumerate(many(60))]
     replicas = deployed(service(same), new := service(function), names)
     build(replicas)

@@ -13,7 +13,7 @@ from .test_upgrades import ask
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
-    monkeypatch.setattr(index_upkeep, "STEP_KEYS_MAX", 1)
+    monkeypatch.setattr(index_upkeep, "BUILD_KEYS_MAX", 1)
 
 
 def cluster_with(cls, nodes, names):

@@ -10,6 +10,7 @@ import pytest
 import replog
 from replog.apply.execution import read_runner
 from replog.service.calls.method_lookup import method_of
+from replog.storage.state import memory_store
 
 ROWS = 300
 
@@ -80,6 +81,7 @@ def result(reply: bytes) -> Any:
 def make_every_slice_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the time of a query end at each checkpoint, in the appliers that are created from now on."""
     monkeypatch.setattr(read_runner, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    monkeypatch.setattr(memory_store, "_COUNTED_ROWS_MAX", ROWS // 10)
 
 
 def query_threads() -> set[threading.Thread]:

@@ -1,6 +1,5 @@
 """A command's recursion depth does not depend on the caller's stack depth or recursion limit."""
 
-import bisect
 import decimal
 import json
 import queue
@@ -40,17 +39,12 @@ def from_deeper(levels: int, function: Callable[[], int]) -> int:
     return from_deeper(levels - 1, function) if levels else function()
 
 
-def is_too_deep(nested: int) -> bool:
-    try:
-        json.loads("[" * nested + "]" * nested)
-    except RecursionError:
-        return True
-    return False
-
-
 def deepest_json() -> int:
     """Return the JSON nesting depth that overflows the stack."""
-    return bisect.bisect(range(1_000_000), 0, key=is_too_deep)
+    levels = []  # each level begins with a number
+    with pytest.raises(RecursionError):
+        json.loads("[0," * 1_000_000, parse_int=levels.append)
+    return len(levels)
 
 
 def deepest_python(level: int = 0) -> int:

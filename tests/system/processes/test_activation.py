@@ -102,9 +102,15 @@ class Mailing(replog.Service):
         del self.addresses[1], self.orders[1]
 
 
-async def test_an_erasure_finds_an_entry_that_became_stale_after_the_last_comparison() -> None:
+async def test_an_erasure_finds_an_entry_that_became_stale_after_the_last_comparison(tmp_path: Path) -> None:
+    """The leader then rebuilds the index. An erasure that looks before it has finished is refused."""
+
+    def is_stored() -> bool:
+        return any(b"ann@example.org" in path.read_bytes() for path in tmp_path.rglob("*.mdb"))
+
+    machine = f"{__name__}:Mailing"
     async with (
-        replog.local_cluster(replicas=1, state_machine=f"{__name__}:Mailing", settings=SETTINGS) as cluster,
+        replog.local_cluster(replicas=1, state_machine=machine, data_dir=tmp_path, settings=SETTINGS) as cluster,
         cluster.client(options=PATIENT) as client,
     ):
         erase = [
@@ -119,6 +125,8 @@ async def test_an_erasure_finds_an_entry_that_became_stale_after_the_last_compar
         ]
         await client.call(Mailing.add)
         await trio.run_process(erase, capture_stdout=True)
+        assert is_stored()
         await client.call(Mailing.forget)
-        refused = await trio.run_process(erase, capture_stderr=True, check=False)
-        assert (refused.returncode, b"reindex" in refused.stderr) == (4, True)
+        while (done := await trio.run_process(erase, capture_stdout=True, capture_stderr=True, check=False)).returncode:
+            assert (done.returncode, b"index" in done.stderr) == (4, True)
+        assert not is_stored()

@@ -94,7 +94,10 @@ def _proxy(value: Any, name: str) -> object | None:
 
 
 def watch_invalidations(functions: Iterable[FunctionType]) -> bool:
-    """Watch the lines with which these functions invalidate a variable of their module. Return whether there is one."""
+    """Monitor the lines of these functions that invalidate a module-level cache. Return whether there is such a line.
+
+    Such a line calls ``cache_clear()``, or removes a method's argument from a dict or set (see ``invalidations``).
+    """
     by_file: dict[str, list[FunctionType]] = {}
     for function in functions:
         by_file.setdefault(function.__code__.co_filename, []).append(function)
@@ -103,7 +106,7 @@ def watch_invalidations(functions: Iterable[FunctionType]) -> bool:
         names_by_line = _invalidations_in(path, found[0].__globals__)
         codes = [function.__code__ for function in found] if names_by_line else []
         for code in codes:
-            codes += [one for one in code.co_consts if isinstance(one, CodeType)]
+            codes += [one for one in code.co_consts if isinstance(one, CodeType)]  # the loop visits nested code too
             for _, _, line in code.co_lines():
                 if line in names_by_line and names_by_line[line] in code.co_names:
                     _watch_line(code, line, names_by_line[line])

@@ -52,5 +52,9 @@ class TimeSlice:
             return False
         is_over = self.is_time_over()
         self._single_steps_left -= 1
-        self.step = self.left = 1 if is_over or self._single_steps_left > 0 else min(2 * self.step, self.step_max)
+        if is_over or self._single_steps_left > 0:
+            self.step = 1
+        else:
+            self.step = min(2 * self.step, self.step_max)
+        self.left = self.step
         return is_over

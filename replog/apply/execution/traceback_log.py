@@ -60,6 +60,7 @@ def is_expected(error: BaseException) -> bool:
 
 
 def _capture(error: BaseException) -> Trace:
+    """Return the class name and the stack of ``error`` and of each exception chained to it, without their frames."""
     chain = []
     seen: list[int] = []
     current: BaseException | None = error

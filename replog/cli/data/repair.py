@@ -222,7 +222,16 @@ async def _repair_parked(
     options: _Options,
     verb: str,
 ) -> None:
-    """Cancel or retry one timer, or without ``arguments`` all parked ones. Change none unless all pass ``check``."""
+    """Cancel or retry one timer, or all *parked* ones: those that have failed and wait for an operator.
+
+    No timer is changed unless all pass ``check``.
+
+    Args:
+        check: Raises an exception for a timer that must not be repaired.
+        which: The timer's id, method or name. For all parked timers, it is their method, or empty for any method.
+        arguments: The arguments of the timer's method. None selects all parked timers.
+        verb: The first word of the summary, such as ``Retried``.
+    """
     with closing(Spool[PendingTimer]()) as selected, closing(Spool[PendingTimer]()) as repaired:
 
         def select(timers: list[PendingTimer]) -> None:

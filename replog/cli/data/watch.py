@@ -62,6 +62,7 @@ async def _watch(
     timeout_s: float,
     is_json: bool,
 ) -> None:
+    """Print the changes under a key prefix. If the prefix names a table or a log, print its decoded rows or records."""
     async with connect(endpoints, name="replog watch", options=ClientOptions(timeout_s=timeout_s)) as client:
         name = prefix.decode(errors="replace")
         is_name = not is_hex and all(word.isidentifier() for word in name.split("."))

@@ -144,7 +144,8 @@ def _read_headers(folder: Path, names: Iterable[str]) -> ArchiveListing:
             misnamed += _describe_other_file(path)
             continue
         try:
-            segments.append(segment := read_segment_header(path))
+            segment = read_segment_header(path)
+            segments.append(segment)
         except (Damaged, Refused, OSError) as error:
             cause = error if isinstance(error, OSError) else Damaged(str(error))
             if is_symlink(path) or not isinstance(error, FileNotFoundError):

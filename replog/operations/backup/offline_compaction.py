@@ -66,8 +66,10 @@ def _delete_old_slots(log: LogStore, recovered: RecoveredState, state: LmdbState
     if membership.witnesses or log.identity.node not in membership.members:
         return
     through = min(state.durable_through, recovered.chosen_through)
-    through = read_safe(state).unneeded_through(through, recovered.compacted_through)
+    backup_positions = read_safe(state)
+    through = backup_positions.unneeded_through(through, recovered.compacted_through)
     compacted_through = recovered.compacted_through
+    # ``retained_slots=through`` sets no limit on the number of slots, so the size in bytes limits the tail.
     while (
         target := log.compaction_target(through, retained_slots=through, retained_bytes=SHRUNK_TAIL_BYTES)
     ) > compacted_through:

@@ -121,7 +121,8 @@ class StateReader:
         """Wait for the next chunk, or for the first chunk of a different snapshot."""
         while True:
             while self._unread:
-                if isinstance(message := self._unread.popleft(), RequestRefused):
+                message = self._unread.popleft()
+                if isinstance(message, RequestRefused):
                     error = NotAllowed if message.code == NOT_ALLOWED else Refused
                     raise error(f"{self._address} refused the snapshot download: {message.reason}")
                 if isinstance(message, Pong):

@@ -52,7 +52,8 @@ def save_progress(store: StateStore, origin: BackupFacts, directory: Path) -> No
 
 def find_progress(directory: Path, origin: BackupFacts, through: Slot, until_ms: int | None) -> Path | None:
     """Return what an earlier run has saved, unless it comes from another backup or lies past the recovery target."""
-    if not exists(path := directory / UNFINISHED_RESTORE_FILE):
+    path = directory / UNFINISHED_RESTORE_FILE
+    if not exists(path):
         return None
     with BackupFile(path) as backup:
         saved = backup.facts
@@ -67,7 +68,8 @@ def advising_on_progress(directory: Path) -> Iterator[None]:
     try:
         yield
     except ReplogError as error:
-        if exists(path := directory / UNFINISHED_RESTORE_FILE):
+        path = directory / UNFINISHED_RESTORE_FILE
+        if exists(path):
             error.args = (
                 f"{error} The verified part of the replay is saved as {path}. To continue from there, run this command "
                 "again with the code that the cluster ran next. To start over with the oldest code, delete that file.",

@@ -108,10 +108,11 @@ class MembershipChange:
         that learns of the change in any other way has been deposed, and drops its proposals and votes (M2).
         """
         role = self._proposer.role
-        is_own = self._proposer.is_stopped
+        is_own = self._proposer.is_stopped  # this leader's own stop-sign is chosen
         if is_own:
             self._announce_change(membership, slot)
         if is_own or role in (Role.PREPARING, Role.CATCHING_UP):
+            # several changes may be chosen before ``go_on`` runs
             self._ended = self._ended or role
             self._leadership.end_era()
         elif role is Role.LEADING:

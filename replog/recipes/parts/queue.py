@@ -15,10 +15,10 @@ The command that ends a job also runs the service's handler, in a savepoint. If 
 names that handler, so that ``requeue`` can run it again. The exception may differ between replicas, so it is kept
 outside the job's row (``row_errors``), and only queries show it.
 
-A job that was taken ahead may never have started. So no failure counts if its lease or ``time_limit`` ends before the
-worker has renewed it or reported anything. Its next attempt is not taken ahead. If that next lease runs out too, the
-job has probably caused both crashes. Both attempts then count as failures. If that would make the job dead, only the
-second counts.
+A job is *taken ahead* (prefetched) if it is leased before a worker is free to run it. Such a job may never have
+started. So no failure counts if its lease or ``time_limit`` ends before the worker has renewed it or reported anything.
+Its next attempt is not taken ahead. If that next lease runs out too, the job has probably caused both crashes. Both
+attempts then count as failures. If that would make the job dead, only the second counts.
 """
 
 import hashlib
@@ -682,7 +682,8 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
     def _grant_ordinary_jobs(self, takers: list[tuple[str, str]], idle_count: int) -> list[Grant]:
         """Lease the first ready jobs with one scan and one update of the counts. Stop at one that needs more care."""
         rows = self._by_state._rows([self._by_state._between(_MOVED_BACK, "taken")], False)
-        until = self._lease_end(started := self.now)
+        started = self.now
+        until = self._lease_end(started)
         size = 0
         begun = partial(attrs.evolve, state="taken", until=until, started=started)
         grants: list[Grant] = []
@@ -767,9 +768,8 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         frame = current_frame("a queue")
         if frame.version != frame.layout.version and has_cluster_version(VERSIONED_JOB_RESULTS):
             with suppress(LookupError):  # a subclass may have its own ``complete``
-                if isinstance(
-                    form := frame.layout.form(f"{self._replog_path}complete", frame.version), ConvertedMethod
-                ):
+                form = frame.layout.form(f"{self._replog_path}complete", frame.version)
+                if isinstance(form, ConvertedMethod):
                     return form.converting.parameters["result"]
         return self._replog_result_shape()
 
@@ -1042,16 +1042,18 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
     @command
     @retried
     def _wake(self, id: int) -> None:
+        # The job's timer. It ends a delay, or a lease that has expired.
         allow_on_full_disk()
         job = self._jobs.get(id)
         if job is None or job.until is None or job.until > self.now:
             return
         if job.state != "taken":
             self._change(job, "ready")
-        elif job._since_ms:  # it was taken ahead, and may never have started
+        elif job._since_ms:  # only a job that was taken ahead has this time, and it may never have started
             self._change(job, "ready", error=EXPIRED_AHEAD, taker="")
         else:
-            # A job whose next lease runs out too has probably caused both crashes. A guess must not make it dead.
+            # If the previous lease expired uncounted, the job has probably caused both crashes, so count that one too.
+            # That is a guess, so it must not move the job to the dead-letter list.
             is_blamed = job.error == EXPIRED_AHEAD and job.failures + 2 < self._attempts_max
             failures = job.failures + 1 + (is_blamed and has_cluster_version(UNCOUNTED_JOBS_AHEAD))
             if self._reaches_limit(job):

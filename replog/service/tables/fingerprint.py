@@ -179,6 +179,7 @@ class _Outliner:
         return self._of_code(value)
 
     def _of_code(self, value: Any) -> object:
+        """Return what a function, class, module or other object contributes to the fingerprint."""
         match value:
             case FunctionType() if self._is_own(value):
                 return self._of_function(value)
@@ -275,6 +276,7 @@ class _Outliner:
         return _parameter_kinds(tree.args), self._of_node(body, outer.entered(tree))
 
     def _of_node(self, node: Any, scope: _Scope) -> object:
+        """Return what a syntax tree contributes to the fingerprint. Its local variables are numbered."""
         if isinstance(node, list):
             return [self._of_node(one, scope) for one in node if not _has_no_effect(one)]
         if not isinstance(node, ast.AST):

@@ -17,28 +17,30 @@ _SCANS_MAX: Final = 10
 
 
 def scanned_entries(frame: Frame, index: Any, *, skips_failures: bool = False) -> Iterator[tuple[bytes, bytes]]:
-    """Yield each entry that the rows have in an ``Index``, with the row's encoded key, in the order of the rows.
+    """Scan the table of ``index``, and yield (index entry, encoded row key) for each entry, in the order of the rows.
 
     Args:
         skips_failures: Leave out a row for which the index function fails, instead of raising its exception.
 
     Raises:
-        IndexNotReady: The table is too large.
+        IndexNotReady: The index is still being built, and the table is too large to scan.
     """
     table = frame.layout.tables[index._table.name]
     is_limited = index._awaits_build(frame) and not frame.may_scan_all
     rows = _few_rows(frame, table, index.name) if is_limited else frame.state.scan(table._prefix)
-    known = frame.scanned_entries = frame.scanned_entries or {}
+    # One call may scan the table several times. Only limited scans fill the cache, so it stays small.
+    frame.scanned_entries = frame.scanned_entries or {}
+    cache = frame.scanned_entries
     for stored_key, data in rows:
         key = stored_key[len(table._prefix) :]
-        entries = known.get((index._prefix, key, data))
+        entries = cache.get((index._prefix, key, data))
         if entries is None:
             row = table._decode_row(data)
             if skips_failures and index._blocks_build(frame, key, row):
                 continue
             entries = index._entries(key, row)
             if is_limited:
-                known[index._prefix, key, data] = entries
+                cache[index._prefix, key, data] = entries
         for entry in entries:
             yield entry, key
 

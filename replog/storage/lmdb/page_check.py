@@ -279,7 +279,8 @@ class _Check:
     def _check_older(self, newest: Root, older: Root) -> UnfinishedCommit | None:
         """Check that LMDB's older meta page points to the previous commit's tree, or to that of an interrupted commit.
 
-        In the second case, the tree must be complete.
+        Return None in the first case. In the second, check that the tree is complete, and return the file write that
+        finishes the commit.
         """
         file_pages = self._size // self.page_size
         found = self._transaction_under(attrs.evolve(older, last_page=file_pages))
@@ -287,7 +288,8 @@ class _Check:
             return None
         if found != newest.transaction + 1:
             raise self._misnamed(older, found)
-        # The commit's last page number is lost. Each page beyond the end of the file has an entry in the free list.
+        # The commit's last page number is lost, so the walk needs an upper bound for it. The commit may have allocated
+        # pages beyond the end of the file. Each of those is in the free list, so that list's size limits their number.
         free_list_pages = min(older.free.leaf_pages + older.free.overflow_pages, file_pages)
         unwritten_pages_max = free_list_pages * self.page_size // PAGE_NUMBER.size
         self._walk_all(attrs.evolve(older, last_page=file_pages + unwritten_pages_max, transaction=found))

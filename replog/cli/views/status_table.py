@@ -14,6 +14,7 @@ lazy from rich.text import Text
 from replog.cli.kit.advice import with_endpoints
 from replog.cli.kit.console import shown
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, MembersReport, SavedReport, lag_of
+from replog.client.admin.deploy_advice import is_building_indexes
 from replog.client.admin.quorum_analysis import connected_peers_of
 from replog.client.admin.slow_links import round_trips
 from replog.client.admin.upgrade import describe_machines, upgrade_status_of
@@ -177,7 +178,9 @@ def versions_line(report: ClusterReport) -> str:
         return ""
     line = f"state machine: {machines}; version {status.machine_version} in force"
     if status.is_migrating:
-        line += ", migration paused" if status.migration_error else ", migration running"
+        is_build = any(is_building_indexes(member.versions) for member in status.members if member.versions)
+        work = "index build" if is_build else "migration"
+        line += f", {work} paused" if status.migration_error else f", {work} running"
     return f"{line} (see `replog upgrade status`)" if status.next_steps else line
 
 

@@ -280,7 +280,7 @@ def test_the_printed_advice_is_enough_to_ship_a_change(project: Project, change:
         assert again.code == 0, printed + again.out + again.err
         assert "Add " not in again.out
     project.ship(module, printed)
-    assert project.check().out.startswith("No declaration has changed")
+    assert project.check().out.startswith("The schema has not changed")
 
 
 @pytest.mark.slow
@@ -384,7 +384,7 @@ def test_a_change_of_an_index_is_safe_and_warns_of_a_large_table(
     project.cluster.call(project.old.Shop.add, "second")
     assert verdicts() == ["safe" if change == "removed index" else "warning"]
     project.cluster.restart(module.Shop())
-    assert project.check().out.startswith("No declaration has changed")
+    assert project.check().out.startswith("The schema has not changed")
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 import attrs
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
+from replog.cli.views.status_table import versions_line
 from replog.client.admin.cluster_report import judge
 from replog.client.admin.upgrade import upgrade_status_of
 from replog.wire.status import NodeVersions
@@ -94,6 +95,15 @@ def test_an_old_node_of_a_raised_cluster_can_only_go_forward():
 def test_nodes_of_one_release_get_no_advice_to_upgrade():
     for versions in (OLD_RELEASE, NEW_RELEASE):
         assert not report_of(*(up(number, versions=versions) for number in (1, 2, 3))).next_steps
+
+
+def test_an_index_build_is_not_called_a_migration():
+    migrating = attrs.evolve(LOGGED, machine="app:App", machine_version=2, migrating_from=1, unready_indexes=("tags",))
+    building = attrs.evolve(migrating, migrating_from=2)
+    paused = attrs.evolve(building, migration_error="KeyError")
+    assert "migration running" in versions_line(report_of(up(1, versions=migrating)))
+    assert "index build running" in versions_line(report_of(up(1, versions=building)))
+    assert "index build paused" in versions_line(report_of(up(1, versions=paused)))
 
 
 def test_a_warning_that_several_nodes_share_is_shown_once():

@@ -22,9 +22,10 @@ from replog.apply.execution.snapshots import Snapshot
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import IdempotencyTable
 from replog.apply.machine_hooks import hooks_of
-from replog.apply.timers.timer_table import TimerTable, TimerWrites, timers_written_in
+from replog.apply.timers.timer_table import Timer, TimerTable, TimerWrites, timers_written_in
 from replog.errors import Rejected, error_text
 from replog.service.calls.secret_arguments import is_blanked
+from replog.service.tools.replay.comparable_values import ComparableValues
 from replog.state_machine import Command, StateMachine
 from replog.storage.state.interface import StateStore
 
@@ -80,6 +81,8 @@ class BatchRerun:
         logged: The results that the leader has logged, in the form that ``run`` returns.
         blanked: The offsets of the commands that cannot run again, because the log lacks their secret arguments.
         has_tables: Whether the keys are those of a typed service.
+        payloads: The commands by their offsets.
+        values: Decodes the results of either code as ``machine`` reads them.
     """
 
     def __init__(
@@ -93,6 +96,8 @@ class BatchRerun:
         self._other_indexes = _other_indexes(machine, store)
         self.logged = _logged_run([(one, self._compared(writes), flag) for one, writes, flag in commands], delta)
         self.has_tables = hooks_of(machine).is_service
+        self.payloads = {command.offset: command.payload for command, _, _ in commands}
+        self.values = ComparableValues(machine, read_versions(store).machine)
         self.blanked = {command.offset for command, _, _ in commands if command.session and is_blanked(command.payload)}
         has_internal_commands = any(is_internal for _, _, is_internal in commands)
         may_lack_timers = bool(self.blanked and self.logged.timers)
@@ -102,6 +107,10 @@ class BatchRerun:
     def _compared(self, writes: Writes) -> Writes:
         """Leave out the entries of the indexes that this code would build or delete."""
         return {key: value for key, value in writes.items() if not key.startswith(self._other_indexes)}
+
+    def pending_timer(self, name: bytes) -> Timer | None:
+        """Return the timer that had this name before the batch, or None."""
+        return TimerTable(self._store).get(name)
 
     def run(self, clock: Clock, detector: Detector | None) -> Run:
         """Run the batch. A repair has no result, and neither has a command that failed, because it may never end."""

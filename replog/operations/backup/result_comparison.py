@@ -17,6 +17,8 @@ A command that differs is passed over in these cases:
 - A time zone, the environment or a file could explain the difference.
 - It uses a setting that the code has read from the environment or a file, at import or in a cached function. A setting
   is recognized by its name in the application's own code.
+- Only a field with ``Stored(default=...)`` differs: the log has the old default, and the new code has the new one.
+  The declaration explains that, but so would a mistake.
 - Only the order of a list differs, as in one that is made from a set.
 - Its timers differ, and it may have cancelled or moved one with a random name from the same batch.
 """
@@ -70,6 +72,7 @@ class Doubt(NamedTuple):
 _INEXACT_TIMERS: Final = Doubt("its batch has a repair, a failed timer or a secret argument")
 _RANDOM_TIMER: Final = Doubt("an earlier command of its batch has set a timer with a random name")
 _OTHER_ORDER: Final = Doubt("only the order of a list differs, as it can for a set")
+_NEW_DEFAULT: Final = Doubt("a field has its new default in place of the old one")
 _OTHER_ZONE: Final = Doubt("it may have run in another time zone")
 _OTHER_BRANCH: Final = Doubt("it takes another branch from run to run")
 _RARE_BRANCH: Final = Doubt("it takes a rare branch for some random ids", is_chance=True)
@@ -114,11 +117,16 @@ def compare(rerun: BatchRerun, detector: Detector) -> Verdict:
         for clock in clocks:
             runs[clock] = rerun.run(clock, detector if is_watched else None)
         verdict = _judge(rerun, runs)
-        doubts = [mismatch.doubt for mismatch in verdict.mismatches.values()]
+        doubts = [mismatch.doubt for mismatch in _unexplained(verdict)]
         is_settled = is_watched and all(doubt is not None and not doubt.is_chance for doubt in doubts)
         if not doubts or is_settled:
             break
     return verdict
+
+
+def _unexplained(verdict: Verdict) -> list[Mismatch]:
+    """Return the mismatches, without those that a changed default explains in full."""
+    return [mismatch for mismatch in verdict.mismatches.values() if mismatch.doubt is not _NEW_DEFAULT]
 
 
 def _judge(rerun: BatchRerun, runs: dict[Clock, Run]) -> Verdict:
@@ -127,7 +135,6 @@ def _judge(rerun: BatchRerun, runs: dict[Clock, Run]) -> Verdict:
     The first difference without a doubt ends the comparison.
     """
     verdict = Verdict(runs[Clock(0)])
-    fields_of = partial(result_fields, has_tables=rerun.has_tables)
     # The log has no timers between two commands of a batch, so a run goes on with its own, which may be others.
     timer_doubt = None if rerun.has_exact_timers else _INEXACT_TIMERS
     for offset, first in verdict.run.results.items():
@@ -136,6 +143,7 @@ def _judge(rerun: BatchRerun, runs: dict[Clock, Run]) -> Verdict:
         sites = _call_sites(results.values())
         doubt = timer_doubt or _doubt(sites)
         if (logged.status, logged.reply, logged.writes) != (first.status, first.reply, first.writes):
+            fields_of = partial(result_fields, rerun, offset)
             fields = {clock: fields_of(result) for clock, result in results.items()}
             further = (fields_of(run.results[offset]) for run in _further_runs(rerun))
             fit = _fit(fields_of(logged), fields, sites, further)
@@ -157,9 +165,9 @@ def _judge_timers(rerun: BatchRerun, runs: dict[Clock, Run], verdict: Verdict) -
     """Add the comparison of a batch's timers. The log does not say which command has set one, so any doubt counts."""
     results = verdict.run.results
     sites = _call_sites(result for run in runs.values() for result in run.results.values())
-    fields = {clock: timer_fields(run.timers) for clock, run in runs.items()}
-    further = (timer_fields(run.timers) for run in _further_runs(rerun))
-    fit = _fit(timer_fields(rerun.logged.timers), fields, sites, further)
+    fields = {clock: timer_fields(rerun, run.timers) for clock, run in runs.items()}
+    further = (timer_fields(rerun, run.timers) for run in _further_runs(rerun))
+    fit = _fit(timer_fields(rerun, rerun.logged.timers), fields, sites, further)
     setters = [offset for offset, result in results.items() if result.timers]
     for offset in setters:
         verdict.varying.setdefault(offset, set()).update(fit.varying)
@@ -168,12 +176,14 @@ def _judge_timers(rerun: BatchRerun, runs: dict[Clock, Run], verdict: Verdict) -
     doubt = (fit.doubt or _doubt(sites)) if rerun.has_exact_timers else _INEXACT_TIMERS
     if doubt is None and _may_replace_random_timer(runs):
         doubt = _RANDOM_TIMER
-    if doubt is None and verdict.mismatches:  # a command that has differed may have set other timers too
-        doubt = next(iter(verdict.mismatches.values())).doubt
+    if doubt is None and (
+        earlier := _unexplained(verdict)
+    ):  # a command that has differed may have set other timers too
+        doubt = earlier[0].doubt
     if doubt is None:
         verdict.mismatches[None] = Mismatch(None, fit.differing, None, is_in_timers=True)
         return
-    if len(results) > 1:  # one draw must not count against several calls
+    if len(results) > 1 and doubt.is_chance:  # one draw must not count against several calls
         doubt = Doubt(doubt.reason)
     for offset in setters or results:
         verdict.mismatches.setdefault(offset, Mismatch(offset, fit.differing, doubt, is_in_timers=True))
@@ -240,6 +250,8 @@ def _fit(logged: Fields, runs: Mapping[Clock, Fields], sites: list[CallSite], fu
     only_draws = bool(sites) and all(site.kind is Kind.RANDOMNESS for site in sites)
     comparison = _compare_alike(logged, runs if only_draws else local, in_any_order=False)
     fit = _Fit(comparison.varying, tuple(sorted(comparison.differing)))
+    if not fit.differing and comparison.defaulted:
+        return _Fit(fit.varying, tuple(sorted(comparison.defaulted)), _NEW_DEFAULT)
     if not fit.differing:
         return fit
     if not _compare_alike(logged, local, in_any_order=True).differing:

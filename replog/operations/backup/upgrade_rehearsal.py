@@ -26,6 +26,7 @@ from replog.apply.timers.timer_table import TimerWrites
 from replog.errors import Refused
 from replog.paxos.ballot import BALLOT_ZERO, Slot
 from replog.paxos.values import BatchName
+from replog.service.tools.replay.comparable_values import ComparableValues
 from replog.state_machine import Command, StateMachine, version_range
 from replog.storage.state.backup_file import Progress
 from replog.storage.state.interface import StateStore
@@ -306,9 +307,9 @@ class _DeltaComparison:
             elif offset not in verdict.run.results:
                 self.not_run += 1
             elif self.difference is None:
-                self._judge_call(command, rerun.logged, verdict)
+                self._judge_call(command, rerun, verdict)
         if self.difference is None and None in verdict.mismatches:
-            self.difference = self._other_timers(commands, rerun.logged, verdict)
+            self.difference = self._other_timers(commands, rerun, verdict)
 
     def _obstacle(self, delta: Delta) -> str:
         """Return why the commands of a batch cannot run as they did, or ""."""
@@ -320,7 +321,7 @@ class _DeltaComparison:
             return "it shares its batch with a step of a migration"
         return ""
 
-    def _judge_call(self, command: Command, logged: Run, verdict: Verdict) -> None:
+    def _judge_call(self, command: Command, rerun: BatchRerun, verdict: Verdict) -> None:
         """Record whether a command that has run again is the same, different or inconclusive."""
         method = self._method_name(command.payload)
         if fields := verdict.varying.get(command.offset):
@@ -329,7 +330,7 @@ class _DeltaComparison:
         if mismatch is None:
             self._chances[method] = 0
             return
-        difference = self._describe(command, logged, verdict.run, mismatch)
+        difference = self._describe(command, rerun, verdict.run, mismatch)
         doubt = mismatch.doubt
         if doubt is not None and doubt.is_chance:
             self._chances[method] += 1
@@ -344,13 +345,13 @@ class _DeltaComparison:
         self.inconclusive[cause] += 1
         self.passed_over.setdefault(cause, call)
 
-    def _other_timers(self, commands: dict[int, Command], logged: Run, verdict: Verdict) -> Difference:
+    def _other_timers(self, commands: dict[int, Command], rerun: BatchRerun, verdict: Verdict) -> Difference:
         """Describe a batch that sets other timers. Blame the last command that has set one of them."""
-        timers = _changed_timers(logged, verdict.run)
+        timers = _changed_timers(rerun, verdict.run)
         names = {timer.name for timer in timers}
         setters = [offset for offset, result in verdict.run.results.items() if result.timers.keys() & names]
         if setters or len(commands) == 1:
-            return self._describe(commands[max(setters or commands)], logged, verdict.run, verdict.mismatches[None])
+            return self._describe(commands[max(setters or commands)], rerun, verdict.run, verdict.mismatches[None])
         command = commands[min(commands)]
         methods = tuple(sorted({self._method_name(one.payload) for one in commands.values()}))
         return Difference(
@@ -369,24 +370,42 @@ class _DeltaComparison:
             version=command.version,
         )
 
-    def _describe(self, command: Command, logged: Run, new: Run, mismatch: Mismatch) -> Difference:
+    def _describe(self, command: Command, rerun: BatchRerun, new: Run, mismatch: Mismatch) -> Difference:
         """Describe a command with its logged and its new results."""
-        old_result = logged.results[command.offset]
+        old_result = rerun.logged.results[command.offset]
         new_result = new.results[command.offset]
+        keys = (ChangedKey(key=key, **sides) for key, sides in _changed(old_result.writes, new_result.writes))
         return attrs.evolve(
             self._call(command),
             fields=mismatch.fields,
             old_reply=old_result.reply,
             new_reply=new_result.reply,
             has_new_failed=new_result.status == "failed",
-            keys=tuple(ChangedKey(key=key, **sides) for key, sides in _changed(old_result.writes, new_result.writes)),
-            timers=_changed_timers(logged, new) if mismatch.is_in_timers else (),
+            keys=tuple(change for change in keys if not _is_read_alike(change, rerun.values)),
+            timers=_changed_timers(rerun, new) if mismatch.is_in_timers else (),
         )
 
 
-def _changed_timers(logged: Run, new: Run) -> tuple[ChangedTimer, ...]:
-    changed = _changed(_timer_values(logged.timers), _timer_values(new.timers))
-    return tuple(ChangedTimer(name=name, **sides) for name, sides in changed)
+def _is_read_alike(change: ChangedKey, values: ComparableValues) -> bool:
+    """Return whether both sides have written a key, and the new code reads the same value from either."""
+    is_written_by_both = change.is_written_by_old and change.is_written_by_new
+    return is_written_by_both and bool(values.row(change.key, change.old) == values.row(change.key, change.new))
+
+
+def _changed_timers(rerun: BatchRerun, new: Run) -> tuple[ChangedTimer, ...]:
+    """Return the timers that differ, except those that both sides have set alike under different names."""
+
+    def calls_of(timers: TimerWrites) -> dict[bytes, str]:
+        """Return the time and the call of each timer whose name can depend on a changed field, as text."""
+        decoded = {one: rerun.values.timer(one.payload) for one in timers.values() if one is not None}
+        return {one.name: repr((one.at_ms, call.request)) for one, call in decoded.items() if call.has_changed_fields}
+
+    old_calls, new_calls = calls_of(rerun.logged.timers), calls_of(new.timers)
+    common_calls = set(old_calls.values()) & set(new_calls.values())
+    unlike = {name for calls in (old_calls, new_calls) for name, call in calls.items() if call not in common_calls}
+    alike = (old_calls.keys() | new_calls.keys()) - unlike
+    changed = _changed(_timer_values(rerun.logged.timers), _timer_values(new.timers))
+    return tuple(ChangedTimer(name=name, **sides) for name, sides in changed if name not in alike)
 
 
 def _timer_values(timers: TimerWrites) -> dict[bytes, tuple[int, bytes] | None]:

@@ -10,6 +10,7 @@ the nodes that chosen changes affected, and those with ``witness_`` the witnesse
 from replog.node.interface.events import ChangeMembers
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Member, Membership
+from replog.storage.state.interface import BARE_KEY
 
 from .disk import DiskFaults
 from .targets import FaultTargets
@@ -107,7 +108,8 @@ class MemberFaults:
         old.crash("it is to rejoin")
         new.crash("another one takes its name")
         new.replace_disk(new.first_incarnation)
-        new.store = old.store
+        if old.node in current.witnesses or old.store.get_record(BARE_KEY) is None:  # as ``is_misplaced`` decides
+            new.store = old.store
         old.replace_disk(b"rejoined")
         new.start()
         self._witnesses.discard(new.node)

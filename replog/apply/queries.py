@@ -5,6 +5,7 @@ from contextlib import closing
 from contextvars import Context
 from functools import partial
 
+from replog.errors import error_text
 from replog.state_machine import StateMachine
 
 from . import inspection
@@ -67,6 +68,10 @@ class Queries:
                 fixed_stack.set_limit(limit)  # the query may have left too little stack for the logger
                 self._tracebacks.log_query(error)
             raise
+
+    def failure_text(self, request: bytes, error: BaseException) -> bytes:
+        """Return the text that the caller of a failed query gets. It lacks the query's secret arguments."""
+        return self._hooks.mask_error(request, error_text(error))
 
     def _key_support(self) -> bytes:
         """Tell a client whether this state takes idempotency keys."""

@@ -149,7 +149,7 @@ class SecretArguments:
         return _Walk(marked, typed, secrets).fields(request.arguments, parameters, is_secret=False)
 
     def mask_error(self, payload: bytes, text: bytes) -> bytes:
-        """Return the ``error_text`` of a failed command without the secrets, which it may quote as KeyError does."""
+        """Return the ``error_text`` of a failed call without the secrets, which it may quote as KeyError does."""
         blanked = self.blank(payload)
         if not blanked.secrets:
             return text

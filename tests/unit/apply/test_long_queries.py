@@ -43,7 +43,7 @@ def write(node: DrivenNode, *arguments: int) -> None:
 
 
 def finish(node: DrivenNode) -> tuple[bytes, bool]:
-    while (answered := resume_query(node.driver.applier, 1)) is None:
+    while (answered := resume_query(node.driver.applier, 1, b"")) is None:
         pass
     return answered
 
@@ -87,7 +87,7 @@ def test_every_way_to_read_many_rows_is_suspended_and_sees_one_state(node: Drive
     assert answer_query(applier, asked) is None
     applier.queries.long.begin(1, asked)
     for balance in range(2, 7):
-        assert resume_query(applier, 1) is None
+        assert resume_query(applier, 1, b"") is None
         write(node, balance, 10 * balance, ROWS - balance)
     assert result(finish(node)[0]) == ROWS
     assert result(applier.query(asked)) == (ROWS - 6) * (1 if way in ("len", "count") else 6)
@@ -109,7 +109,7 @@ def test_the_encoding_of_a_large_result_is_suspended(node: DrivenNode, method: o
     applier = node.driver.applier
     assert answer_query(applier, request(method)) is None
     applier.queries.long.begin(1, request(method))
-    assert resume_query(applier, 1) is None
+    assert resume_query(applier, 1, b"") is None
     assert list(method_of(method).decode_reply(finish(node)[0])) == list(range(10 * ROWS))
 
 
@@ -163,7 +163,7 @@ def test_a_query_fails_when_its_snapshot_outgrows_the_limit(node: DrivenNode, mo
 def test_a_cancelled_query_frees_its_thread_and_snapshot(node: DrivenNode, method: object) -> None:
     applier, others = node.driver.applier, query_threads()
     applier.queries.long.begin(1, request(method))
-    assert resume_query(applier, 1) is None
+    assert resume_query(applier, 1, b"") is None
     (thread,) = query_threads() - others
     applier.queries.long.cancel(1)
     thread.join(60)
@@ -239,7 +239,7 @@ def test_a_query_that_was_not_resumed_fails_and_reads_nothing_more(
     monkeypatch.setattr(queries, "_ask", ask)
     monkeypatch.setattr(node.driver.applier._reads, "reads_per_checkpoint", 100)
     queries.begin(1, b"")
-    assert resume_query(node.driver.applier, 1) is None
+    assert resume_query(node.driver.applier, 1, b"") is None
     may_poll.set()
     assert has_ended.wait(60)
     assert (finish(node)[1], outcomes) == (True, [])

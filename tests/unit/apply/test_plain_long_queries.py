@@ -53,9 +53,9 @@ def test_a_class_that_opts_in_is_paused_and_reads_a_snapshot(node: DrivenNode) -
     applier = node.driver.applier
     assert answer_query(applier, b"sum") is None
     applier.queries.long.begin(1, b"sum")
-    assert resume_query(applier, 1) is None
+    assert resume_query(applier, 1, b"") is None
     fill(node, b"2")
-    while (answered := resume_query(applier, 1)) is None:
+    while (answered := resume_query(applier, 1, b"")) is None:
         pass
     assert answered == (b"%d True" % ROWS, False)
     assert applier.query(b"sum") == b"%d True" % (2 * ROWS)

@@ -197,13 +197,13 @@ def long_query(replicas, place):
     (applier,) = replicas.appliers
     applier._reads.clock = count().__next__
     applier.queries.long.begin(1, request(App.scan, place))
-    assert resume_query(applier, 1) is None
+    assert resume_query(applier, 1, b"") is None
     return applier
 
 
 def test_each_time_slice_of_a_long_query_is_a_call():
     applier = long_query(started(App(), "bad"), "bad")
-    while (answered := resume_query(applier, 1)) is None:
+    while (answered := resume_query(applier, 1, b"")) is None:
         assert not Script.call.note[BEGAN]
     assert answered == (OVERRUN.encode(), True)
     assert answer_query(applier, request(App.scan, "bad"))[0].startswith(REFUSED.encode())
@@ -231,7 +231,7 @@ def test_a_cancelled_long_query_that_catches_everything_does_not_renew_its_limit
     Script.visited.clear()
     applier._reads.clock = count().__next__
     applier.queries.long.begin(1, request(Retrying.retry))
-    assert resume_query(applier, 1) is None
+    assert resume_query(applier, 1, b"") is None
     applier.queries.long.cancel(1)
     assert Script.visited == [1, 1, 1]
 

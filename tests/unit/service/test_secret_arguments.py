@@ -23,6 +23,7 @@ from replog.apply.deltas.delta import decompress
 from replog.apply.deploys.versions import KEYED_FINGERPRINTS
 from replog.apply.idempotency_table import CONFLICT_REPLY, encode_keyed
 from replog.apply.submission_format import Commands, decode_submission
+from replog.node.clients.queries import answer_query, resume_query
 from replog.paxos.values import decode_value
 from replog.service import idempotency
 from replog.service.calls.method_lookup import method_of
@@ -233,6 +234,10 @@ class Logins(replog.Service):
         shown = {"cut": password[:9], "upper": password.upper(), "bytes": password.encode(), "whole": password}
         raise ValueError(f"cannot use {shown[how]} here")
 
+    @replog.query
+    def look_up(self, password: str) -> None:
+        raise KeyError(password)
+
     @replog.command
     def refuse(self, name: str, password: str, is_quoting: bool) -> None:
         error = Wrong(f"{password!r} is wrong" if is_quoting else "wrong password", name)
@@ -277,6 +282,17 @@ def test_an_error_text_keeps_all_but_the_secret(how, password):
     stored = everything_stored(replicas).lower()
     assert b"horse" not in stored
     assert b"zebra" not in stored
+
+
+def test_a_querys_error_lacks_the_secret():
+    sandbox = Sandbox(Logins())
+    asked = request(Logins.look_up, "horse-zebra")
+    with pytest.raises(replog.CommandFailed) as caught:
+        sandbox.query(asked)
+    assert caught.value.text == "KeyError: '***'"
+    applier = sandbox._applier
+    applier.queries.long.begin(1, asked)
+    assert answer_query(applier, asked) == resume_query(applier, 1, asked) == (b"KeyError: '***'", True)
 
 
 def test_a_rejection_loses_the_secret_that_it_quotes():

@@ -41,7 +41,10 @@ scan often needs the block's other pages soon. If it needs none of them, it read
 """
 
 _FLAGS_AT: Final = 4
-_NODE = struct.Struct("<HHHH")  # size or page number, its upper half, flags (a branch: more page number), key size
+LEAF_NODE: Final = struct.Struct("<IHH")
+"""The header of a leaf's record: the size of its value, its flags, and the size of its key."""
+_BRANCH_NODE: Final = struct.Struct("<IHH")
+"""The header of a branch's record: the low and the high part of a child's page number, and the size of its key."""
 PAGE_NUMBER = struct.Struct("<Q")
 
 type _Records = list[tuple[bytes, int, bytes]]
@@ -216,12 +219,22 @@ class TreeWalk:
         self, number: int, page: bytes, at_least: bytes | None, below: bytes | None
     ) -> tuple[Sequence[int], _Bounds]:
         """Check a branch page as ``leaf`` does, and return the page numbers and key bounds of its children."""
-        nodes = self.nodes(number, page, _BRANCH)
+        offsets = self.offsets(number, page, _BRANCH)
         self._branch_pages += 1
-        separators = [key for key, _flags, _data in nodes[1:]]
+        children = []
+        keys = []
+        ends = []
+        for offset in offsets:
+            low, high, key_size = _BRANCH_NODE.unpack_from(page, offset)
+            key_at = offset + NODE_HEADER_BYTES
+            end = key_at + key_size
+            children.append(high * 2**32 + low)
+            keys.append(page[key_at:end])
+            ends.append(end + end % 2)
+        self._check_filled(number, page, offsets, ends)
+        separators = keys[1:]
         self.check_order(number, separators, at_least, below)
-        numbers = struct.unpack(f"<{len(nodes)}Q", b"".join([data for _key, _flags, data in nodes]))
-        return numbers, [at_least, *separators, below]
+        return children, [at_least, *separators, below]
 
     def leaf_extents(self, start: bytes) -> Iterator[_Extent]:
         """Yield the runs of consecutive leaves from the key ``start`` on, without reading them."""
@@ -238,14 +251,14 @@ class TreeWalk:
             for number in run:
                 page = self._pages.page(number, self._name)
                 if any(page[at + _FLAGS_AT] for at in self.offsets(number, page, LEAF)):
-                    yield from (one for one in self._values(self.nodes(number, page, LEAF)) if one[0] >= start)
+                    yield from (one for one in self._values(self.nodes(number, page)) if one[0] >= start)
 
     def _values(self, nodes: _Records) -> list[_Extent]:
         return [(key, self._pages.value_pages(data)) for key, flags, data in nodes if flags & BIG_DATA]
 
     def leaf(self, number: int, page: bytes, at_least: bytes | None, below: bytes | None) -> _Records:
         """Check a leaf page, whose keys must satisfy ``at_least <= key < below``, and return its records."""
-        nodes = self.nodes(number, page, LEAF)
+        nodes = self.nodes(number, page)
         self._leaf_pages += 1
         self._entries += len(nodes)
         self.check_order(number, [node[0] for node in nodes], at_least, below)
@@ -282,38 +295,34 @@ class TreeWalk:
             raise Damaged(f"page {number} of LMDB's {self._name} tree has invalid record offsets")
         return offsets
 
-    def nodes(self, number: int, page: bytes, kind: int) -> _Records:
-        """Parse the (key, flags, data) of each record in an LMDB page.
-
-        The records must exactly fill the page from the end of its free space (LMDB's ``upper``) to its last byte.
-        """
-        size = len(page)
-        offsets = self.offsets(number, page, kind)
-        unpack_node = _NODE.unpack_from
-        node_bytes = _NODE.size
-        is_leaf = kind == LEAF
-        nodes: dict[int, tuple[bytes, int, bytes]] = {}
-        expected = PAGE_HEADER.unpack_from(page)[-1]
-        for offset in sorted(offsets):
-            key_at = offset + node_bytes
-            if offset != expected:
-                break
-            low, high, flags, key_size = unpack_node(page, offset)
-            end = key_at + key_size
-            key = page[key_at:end]
-            if not is_leaf:
-                nodes[offset] = key, 0, PAGE_NUMBER.pack(low | high << 16 | flags << 32)
-            elif flags & BIG_DATA:
-                first_page = page[end : end + 8].ljust(8, b"\xff")
-                nodes[offset] = key, flags, first_page + struct.pack("<I", low | high << 16)
-                end += 8
+    def nodes(self, number: int, page: bytes) -> _Records:
+        """Parse the (key, flags, data) of each record in a leaf."""
+        offsets = self.offsets(number, page, LEAF)
+        nodes = []
+        ends = []
+        for offset in offsets:
+            value_size, flags, key_size = LEAF_NODE.unpack_from(page, offset)
+            key_at = offset + NODE_HEADER_BYTES
+            value_at = key_at + key_size
+            if flags & BIG_DATA:
+                end = value_at + PAGE_NUMBER.size
+                data = page[value_at:end] + struct.pack("<I", value_size)
             else:
-                start, end = end, end + (low | high << 16)
-                nodes[offset] = key, flags, page[start:end]
-            expected = end + end % 2
-        if expected != size or len(nodes) != len(offsets):
+                end = value_at + value_size
+                data = page[value_at:end]
+            nodes.append((page[key_at:value_at], flags, data))
+            ends.append(end + end % 2)
+        self._check_filled(number, page, offsets, ends)
+        return nodes
+
+    def _check_filled(self, number: int, page: bytes, offsets: Sequence[int], ends: Sequence[int]) -> None:
+        """Raise ``Damaged`` unless the records exactly fill the page, from the end of its free space to its last byte.
+
+        Then each record begins where the free space or one other record ends.
+        """
+        upper = PAGE_HEADER.unpack_from(page)[-1]
+        if [*sorted(offsets), len(page)] != [upper, *sorted(ends)]:
             raise Damaged(f"page {number} of LMDB's {self._name} tree has invalid record offsets")
-        return [nodes[offset] for offset in offsets]
 
     def check_order(self, number: int, keys: list[bytes], at_least: bytes | None, below: bytes | None) -> None:
         if self._is_integer:

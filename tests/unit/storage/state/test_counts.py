@@ -169,7 +169,7 @@ class CorruptFile:
         self.read_pages: set[int] = set()
 
     def read(self, offset: int, length: int) -> bytes:
-        self.read_pages.add(offset)
+        self.read_pages.update(range(offset, offset + length, self.page_size))
         return bytes(self.data[offset : offset + length])
 
     def count(self, start: bytes, stop: bytes, *, is_late: bool) -> int:
@@ -224,6 +224,21 @@ def test_a_flipped_bit_gives_the_right_count_or_an_error(store: LmdbStateStore, 
             with suppress(Damaged):
                 assert file.count(start, stop, is_late=random.random() < 0.2) == expected, (place, bit)
             file.data[place] ^= bit
+
+
+def test_a_branch_that_names_a_leaf_twice_is_found(store: LmdbStateStore) -> None:
+    file = CorruptFile(store, Random(0))
+    file.count(b"0", b"z", is_late=False)
+    branches = [page for page in sorted(file.read_pages) if PAGE_HEADER.unpack_from(file.data, page)[2] == 1]
+    branches.remove(file.tree.root * file.page_size)
+    assert len(branches) >= 2
+    for page in branches:
+        intact = file.data[page : page + file.page_size]
+        _, second, third = (page + offset for offset in memoryview(intact[16:22]).cast("H"))
+        file.data[third : third + 6] = file.data[second : second + 6]
+        with pytest.raises(Damaged):
+            file.count(b"0", b"z", is_late=False)
+        file.data[page : page + file.page_size] = intact
 
 
 def test_a_branch_key_that_is_too_low_hides_no_row(store: LmdbStateStore) -> None:

@@ -50,20 +50,30 @@ def form_of(shape: Shape) -> Form:
 
 
 def _new_form(shape: Shape) -> Form:
-    if isinstance(shape, value_codecs.Bits):
-        return json_scalars.Flags(shape.classes[0])
-    if isinstance(shape, value_codecs.Choice):
-        return json_scalars.Choices(shape)
-    if isinstance(shape, value_codecs.Parsed):
-        return json_scalars.Native(str, "a string", examples=list(shape.examples))
-    if isinstance(shape, value_codecs.Pairs):
-        key = form_of(shape.parts[0])
-        is_int = shape.parts[0].classes == (int,)
-        is_text = key.usual_types | key.rare_types == {"string"}
-        return Object(shape) if is_text or (is_int and key.rare_types) else PairList(shape)
-    for cls, form in _CONTAINERS:
-        if isinstance(shape, cls):
-            return form(shape)  # type: ignore[no-any-return]
+    match shape:
+        case value_codecs.Bits():
+            return json_scalars.Flags(shape.classes[0])
+        case value_codecs.Choice():
+            return json_scalars.Choices(shape)
+        case value_codecs.Parsed():
+            return json_scalars.Native(str, "a string", examples=list(shape.examples))
+        case value_codecs.Pairs():
+            key = form_of(shape.parts[0])
+            is_int = shape.parts[0].classes == (int,)
+            is_text = key.all_types == {"string"}
+            return Object(shape) if is_text or (is_int and key.rare_types) else PairList(shape)
+        case Record():
+            return Fields(shape)
+        case value_codecs.Items():
+            return Array(shape)
+        case value_codecs.Fixed():
+            return Tuple(shape)
+        case value_codecs.Nullable():
+            return Optional(shape)
+        case value_codecs.Union():
+            return Alternatives(shape)
+        case value_codecs.Dynamic():
+            return Untyped(shape)
     return json_scalars.Zone() if shape.classes == ZONE.classes else SCALAR_FORMS[shape.classes[0]]
 
 
@@ -95,9 +105,7 @@ def check_names(data: Any, known: Collection[str], required: Collection[str], no
             raise JsonError(f"has no {noun} {shown(name)}{advice}")
     for name in required:
         if name not in data:
-            error = JsonError("is required")
-            error.path.append(name)
-            raise error
+            raise JsonError("is required").under(name)
 
 
 def _check_hashes(shape: Shape, items: Sequence[Any]) -> None:
@@ -322,8 +330,7 @@ class Alternatives(Form):
 
     def _may_be_wrapped(self, name: str, form: Form) -> bool:
         """Return whether some value of a member needs the tag. An object does if it has the key ``$type`` itself."""
-        kinds = form.usual_types | form.rare_types
-        return any(self._bare.get(kind) != name or kind == "object" for kind in kinds)
+        return any(self._bare.get(kind) != name or kind == "object" for kind in form.all_types)
 
     def write(self, plain: Any) -> Any:
         name, inner = plain
@@ -382,9 +389,7 @@ def _tag_of(data: dict[str, Any], tags: Collection[str]) -> str:
     name = data[TAG]
     if type(name) is str and name in tags:
         return name
-    error = unfit(f"one of {', '.join(tags)}", name)
-    error.path.append(TAG)
-    raise error
+    raise unfit(f"one of {', '.join(tags)}", name).under(TAG)
 
 
 class Untyped(Form):
@@ -414,20 +419,23 @@ class Untyped(Form):
         return plain is not None and plain[0] == "str" and plain[1] != TAG
 
     def read(self, data: Any, read_part: ReadPart) -> Any:
-        if data is None:
-            return None
-        if type(data) is dict and TAG in data:
-            name = _tag_of(data, self._tags)
-            check_names(data, (TAG, "value"), ("value",))
-            return [name, read_part(self._shapes[name], data["value"], "value")]
-        if type(data) is dict:
-            return ["dict", [[["str", key], item] for key, item in read_part(self._OBJECT_SHAPE, data, None)]]
-        if type(data) is int:
-            return ["int", INT.unstructure(data)]
-        name = "int" if type(data) is Decimal and not data.as_tuple().exponent else type(data).__name__
-        name = "float" if name == "Decimal" else name
-        if name not in self._BARE.values():
-            raise unfit("JSON data", data)
+        match data:
+            case None:
+                return None
+            case dict() if TAG in data:
+                name = _tag_of(data, self._tags)
+                check_names(data, (TAG, "value"), ("value",))
+                return [name, read_part(self._shapes[name], data["value"], "value")]
+            case dict():
+                return ["dict", [[["str", key], item] for key, item in read_part(self._OBJECT_SHAPE, data, None)]]
+            case bool() | float() | str() | list():
+                name = type(data).__name__
+            case int():
+                return ["int", INT.unstructure(data)]
+            case Decimal():
+                name = "float" if data.as_tuple().exponent else "int"
+            case _:
+                raise unfit("JSON data", data)
         return [name, read_part(self._shapes[name], data, None)]
 
     def schema(self, schema_of: SchemaOf) -> Schema:
@@ -442,13 +450,3 @@ class Untyped(Form):
             "then": any_of([_wrapper_schema(name, schema_of(self._shapes[name])) for name in self._tags]),
             "else": {"items": nested, "additionalProperties": nested},
         }
-
-
-_CONTAINERS: Final[tuple[tuple[type, Any], ...]] = (
-    (Record, Fields),
-    (value_codecs.Items, Array),
-    (value_codecs.Fixed, Tuple),
-    (value_codecs.Nullable, Optional),
-    (value_codecs.Union, Alternatives),
-    (value_codecs.Dynamic, Untyped),
-)

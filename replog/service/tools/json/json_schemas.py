@@ -19,6 +19,7 @@ from .json_scalars import SAFE_INTEGER_MAX, TIME_OFFSET, Schema, Zone, any_of, o
 
 _OWN_NAMES: Final[dict[type, str]] = {Untyped: "AnyValue", Zone: "TimeZone"}
 _BOUNDS: Final = {"gt": "exclusiveMinimum", "ge": "minimum", "lt": "exclusiveMaximum", "le": "maximum"}
+_NUMERIC_LIMITS: Final = _BOUNDS | {"multiple_of": "multipleOf"}
 _COUNTED: Final = {"string": "Length", "array": "Items", "object": "Properties"}
 _POSITIVE: Final = r"(0*[1-9][0-9]*(\.[0-9]+)?|0+\.0*[1-9][0-9]*)([eE][+-]?[0-9]{1,17})?|Infinity"
 _ZERO: Final = r"-?0+(\.0+)?([eE][+-]?[0-9]{1,17})?"
@@ -150,13 +151,14 @@ def _limited(shape: Shape, branch: Schema, keyword: str, limit: Any) -> Schema |
     if "enum" in branch:
         kept = [data for data in branch["enum"] if _is_accepted(shape, data)]
         return branch | {"enum": kept} if kept else None
-    if keyword.endswith("_length") and (kind in ("array", "object") or shape.plain_class is str):
-        return _tightened(branch, keyword[:3] + _COUNTED[kind], limit)
-    if keyword == "pattern" and shape.plain_class is str:
-        pattern = {"pattern": getattr(limit, "pattern", limit)}
-        return branch | ({"allOf": [*branch.get("allOf", ()), pattern]} if "pattern" in branch else pattern)
-    if keyword == "tz" and cls in (datetime, time):
-        return branch | {"pattern": branch["pattern"].replace(f"{TIME_OFFSET}?", TIME_OFFSET if limit else "")}
+    match keyword:
+        case "min_length" | "max_length" if kind in ("array", "object") or shape.plain_class is str:
+            return _tightened(branch, keyword[:3] + _COUNTED[kind], limit)
+        case "pattern" if shape.plain_class is str:
+            pattern = {"pattern": getattr(limit, "pattern", limit)}
+            return branch | ({"allOf": [*branch.get("allOf", ()), pattern]} if "pattern" in branch else pattern)
+        case "tz" if cls in (datetime, time):
+            return branch | {"pattern": branch["pattern"].replace(f"{TIME_OFFSET}?", TIME_OFFSET if limit else "")}
     return _with_numeric_limit(cls, branch, keyword, limit)
 
 
@@ -167,7 +169,7 @@ def _with_numeric_limit(cls: type, branch: Schema, keyword: str, limit: Any) -> 
         return branch
     number = int(number) if number == int(number) else float(number)
     if branch.get("type") in ("integer", "number"):
-        name = _BOUNDS.get(keyword, "multipleOf" if keyword == "multiple_of" else "")
+        name = _NUMERIC_LIMITS.get(keyword)
         return _tightened(branch, name, number) if name else branch
     return _signed(cls, branch, keyword, number) if keyword in _BOUNDS else branch
 

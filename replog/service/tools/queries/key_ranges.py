@@ -57,10 +57,10 @@ class KeyRange(NamedTuple):
         return KeyRange(*pages.after_cursor(self, cursor, is_reverse))
 
 
-def key_range(frame: Frame, table: Table[Any, Any], index: Index[Any, Any, Any] | None, wanted: RowFilter) -> KeyRange:
-    """Return the keys that ``select_keys`` does for a filter without bounds."""
-    (selected,), _ = select_keys(frame, table, index, wanted)
-    return KeyRange(*selected)
+def stored_prefix(frame: Frame, table: Table[Any, Any], wanted: RowFilter) -> bytes:
+    """Return the start of the stored keys that a filter without an index or bounds selects."""
+    [(prefix, _, _)], _ = select_keys(frame, table, None, wanted)
+    return prefix
 
 
 def select_keys(
@@ -78,30 +78,34 @@ def select_keys(
     if (wanted.value, wanted.prefix, wanted.start, wanted.stop) == (None,) * 4:
         return [(base, None, None)], False
     shape = table._codec.key if index is None else _indexed_shape(frame, table, index)
-
-    def encoded(
-        text: str | None, subject: str, parse: Callable[..., Any], encode: Callable[..., bytes]
-    ) -> bytes | None:
-        if text is None:
-            return None
-        value = parse(shape, text, subject)
-        try:
-            return encode(value)
-        except (TypeError, ValueError) as error:
-            raise ConfigError(f"{subject} is invalid: {error}") from None
-
-    value = encoded(wanted.value, "value", json_form.from_text, keys.encode) or b""
-    shared = b"" if wanted.prefix is None else _prefix(shape, wanted.prefix)
+    value = shared = b""
+    if wanted.value is not None:
+        value = _encoded(keys.encode, json_form.from_text(shape, wanted.value, "value"), "value")
+    if wanted.prefix is not None:
+        shared = _prefix(shape, wanted.prefix)
     encode_bound = partial(source._encode_bound, comparable=set())
-    start = encoded(wanted.start, "start", _leading, encode_bound)
-    stop = encoded(wanted.stop, "stop", _leading, encode_bound)
+    lower, start = _bound(shape, wanted.start, "start", encode_bound)
+    upper, stop = _bound(shape, wanted.stop, "stop", encode_bound)
     if index is None:
         selected, is_whole = pages.with_prefix(base, shared + value, start, stop), False
     else:
         selected, is_whole = index._entry_range(shared, value, start, stop)
-    lower = None if wanted.start is None else _leading(shape, wanted.start, "start")
-    upper = None if wanted.stop is None else _leading(shape, wanted.stop, "stop")
     return without_empty(base, selected, lower, upper, is_index=index is not None), is_whole
+
+
+def _bound(shape: Shape, text: str | None, subject: str, encode: Callable[[Any], bytes]) -> tuple[Any, bytes | None]:
+    """Return the value of a bound and its encoding. Both are None if the bound is not given."""
+    if text is None:
+        return None, None
+    value = _leading(shape, text, subject)
+    return value, _encoded(encode, value, subject)
+
+
+def _encoded(encode: Callable[[Any], bytes], value: Any, subject: str) -> bytes:
+    try:
+        return encode(value)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(f"{subject} is invalid: {error}") from None
 
 
 def _is_tuple(shape: Shape) -> bool:

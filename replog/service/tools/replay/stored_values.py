@@ -53,10 +53,8 @@ def layouts_of(machine: StateMachine) -> Iterator[Layout]:
 def _first_of(data: bytes, *decoders: Callable[[], Any]) -> Any:
     """Return the result of the first decoder that does not raise, or else ``data`` as text or hex."""
     for decode in decoders:
-        try:
+        with suppress(Exception):  # a constructor may raise anything
             return decode()
-        except Exception:  # a constructor may raise anything
-            continue
     return json_form.to_json(BYTES, data)
 
 
@@ -129,8 +127,10 @@ class StoredValues:
 
     def row(self, stored_key: bytes, data: bytes | None, version: int) -> Any:
         """Decode a stored value: a row, or for an index entry the key of its row. Return None if ``data`` is None."""
-        if data is None or not self.is_service:
-            return data if data is None else _first_of(data)
+        if data is None:
+            return None
+        if not self.is_service:
+            return _first_of(data)
         if (name := self.table_of(stored_key)) is None:
             return _first_of(data, lambda: json_form.untyped_to_json(keys.decode(data)))
 

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from replog.service.calls.rejections import shape_of
+from replog.service.schema import facts
 from replog.service.schema.facts import (
     CHOICE,
     FLAGS,
@@ -63,6 +64,16 @@ def walk(root: Type) -> list[Type]:
     return found
 
 
+def classes_of(root: Type) -> list[Type]:
+    """Return the records and enums in a type, including the type itself."""
+    return [own for own in walk(root) if is_class(own)]
+
+
+def is_among(cls: Type, others: Iterable[Type]) -> bool:
+    """Return whether one of ``others`` is the same class, with the same name and content."""
+    return any(one.annotation == cls.annotation and is_same(one, cls) for one in others)
+
+
 def pair_by_type(old: Mapping[str, Type], new: Mapping[str, Type]) -> dict[str, str]:
     """Map each field of ``new`` to the field of ``old`` that has its name, or that it has probably replaced.
 
@@ -96,15 +107,15 @@ class CodeWriter:
     """Writes annotations and conversions for old types, and collects the copies of old classes that they need.
 
     Args:
-        current: The types of the new code. An old class that is among them needs no copy.
+        current: The classes of the new code. An old class that is among them needs no copy.
         version: The version of the old types, which ends the name of each copy.
         copies: The expressions for the old classes that the code already has, by their names.
     """
 
-    def __init__(self, current: Iterable[Type], version: int, copies: Mapping[str, str] | None = None) -> None:
-        self._current = [own for root in current for own in walk(root) if is_class(own)]
+    def __init__(self, current: list[Type], version: int, copies: Mapping[str, str] = {}) -> None:
+        self._current = current
         self._suffix = f"V{version}"
-        self._copies = dict(copies or {})
+        self._copies = dict(copies)
         """The name of each copy, by the name of the old class."""
         self._unfinished: set[str] = set()
         """The copies that are being defined. An annotation that names one of them must be quoted."""
@@ -147,7 +158,7 @@ class CodeWriter:
         return f"{declared} = {default}" if default else declared
 
     def _class_name(self, old: Type) -> str:
-        if any(own.annotation == old.annotation and is_same(own, old) for own in self._current):
+        if is_among(old, self._current):
             return old.annotation
         if old.annotation not in self._copies:
             name = self._copies[old.annotation] = re.sub(r"\W", "", old.annotation) + self._suffix
@@ -217,7 +228,7 @@ class _Conversion:
     def of(self, value: str, source: Type, target: Type) -> str:
         if is_same(source, target):
             return value
-        if target.kind == "Any" and not any(map(is_class, walk(source))):
+        if target.kind == "Any" and not classes_of(source):
             return value
         if id(source.parts) in self._open[:-1] and source.kind == RECORD:
             return TODO
@@ -238,37 +249,43 @@ class _Conversion:
             old = _members(source)
             new = _members(target)
             return any(new.get(name, number) != number for name, number in old.items())
-        if self._is_downgrade or {OPTIONAL, UNION} & {source.kind, target.kind}:
-            return False  # the other guesses of a downgrade only undo those of the upgrade
-        if source.kind == target.kind == RECORD:  # a removed field may have been renamed to one with a default
-            pairs = pair_by_type(source.parts, target.parts)
-            has_default = any(not part.is_required for step, part in target.parts.items() if step not in pairs)
-            return has_default and len(pairs) < len(source.parts)
-        if source.kind == RECORD:  # the guess keeps one field
-            return len(source.parts) > 1
-        if target.kind == RECORD:  # no field may take the value
-            return all(part.kind != source.kind for part in target.parts.values())
-        if source.kind in ("list", "tuple"):
-            return target.kind in ("set", "frozenset")
-        return source.kind == "str" and target.kind in _CASTS  # such as "007"
+        if self._is_downgrade:
+            return False  # its other guesses only undo those of the upgrade
+        match source.kind, target.kind:
+            case (facts.OPTIONAL | facts.UNION, _) | (_, facts.OPTIONAL | facts.UNION):
+                return False
+            case facts.RECORD, facts.RECORD:  # a removed field may have been renamed to one with a default
+                pairs = pair_by_type(source.parts, target.parts)
+                has_default = any(not part.is_required for step, part in target.parts.items() if step not in pairs)
+                return has_default and len(pairs) < len(source.parts)
+            case facts.RECORD, _:  # the guess keeps one field
+                return len(source.parts) > 1
+            case _, facts.RECORD:  # no field may take the value
+                return all(part.kind != source.kind for part in target.parts.values())
+            case "list" | "tuple", "set" | "frozenset":
+                return True
+            case "str", _:  # such as "007"
+                return target.kind in _CASTS
+        return False
 
     def _nested(self, value: str, source: Type, target: Type) -> str:
         """Convert an optional value, a union or a collection. Return "" for other types."""
         item = f"item{len(self._open) if len(self._open) > 2 else ''}"
-        if source.kind == OPTIONAL:
-            none = "None" if target.kind == OPTIONAL else TODO
-            return f"({none} if {value} is None else {self.of(value, source.parts['[0]'], target)})"
-        if target.kind == OPTIONAL:
-            return self.of(value, source, target.parts["[0]"])
-        if target.kind == UNION != source.kind:
-            member = target.parts.get(f"({source.annotation})")
-            return self.of(value, source, member) if member else TODO
-        if source.kind == UNION:
-            cases = [
-                f"{self.of(value, part, target)} if isinstance({value}, {self._name(part, is_target=False)}) else "
-                for part in source.parts.values()
-            ]
-            return f"({''.join(cases[:-1])}{cases[-1].rpartition(' if isinstance(')[0]})"
+        match source.kind, target.kind:
+            case facts.OPTIONAL, _:
+                none = "None" if target.kind == OPTIONAL else TODO
+                return f"({none} if {value} is None else {self.of(value, source.parts['[0]'], target)})"
+            case _, facts.OPTIONAL:
+                return self.of(value, source, target.parts["[0]"])
+            case facts.UNION, _:
+                cases = [
+                    f"{self.of(value, part, target)} if isinstance({value}, {self._name(part, is_target=False)}) else "
+                    for part in source.parts.values()
+                ]
+                return f"({''.join(cases[:-1])}{cases[-1].rpartition(' if isinstance(')[0]})"
+            case _, facts.UNION:
+                member = target.parts.get(f"({source.annotation})")
+                return self.of(value, source, member) if member else TODO
         if source.kind in SEQUENCES and target.kind in SEQUENCES:
             loop = f"{self.of(item, source.parts['[0]'], target.parts['[0]'])} for {item} in {value}"
             return f"[{loop}]" if target.kind == "list" else f"{target.kind}({loop})"
@@ -320,23 +337,28 @@ class _Conversion:
 
         If ``source`` is not a record, its value goes to the first field of the same type, as in ``Price(cents=old)``.
         """
-        pairs = pair_by_type(source.parts, target.parts) if source.kind == RECORD else {}
+        pairs = {}
         if source.kind == RECORD:
+            pairs = pair_by_type(source.parts, target.parts)
             given = {step: (self._read(value, source, old), source.parts[old]) for step, old in pairs.items()}
         else:
             alike = [step for step, part in target.parts.items() if part.kind == source.kind]
             given = dict.fromkeys(alike[:1], (value, source))
         aliases = self._aliases(target)
         for step, part in target.parts.items():
-            if step in given or part.is_required:
-                name = aliases.get(step[1:], step[1:])
-                code = self.of(*given[step], part) if step in given else TODO
-                if step in pairs:
-                    code = mark_if_replaced(code, (pairs[step], given[step][1]), (step, part))
-                if step in pairs and source.is_keyed and not source.parts[pairs[step]].is_required:
-                    yield f"**({{{name!r}: {code}}} if {pairs[step][1:]!r} in {value} else {{}})"
-                else:
-                    yield f"{name}={code}" if is_plain_name(name) else f"**{{{name!r}: {code}}}"
+            if step in given:
+                code = self.of(*given[step], part)
+            elif part.is_required:
+                code = TODO
+            else:
+                continue
+            name = aliases.get(step[1:], step[1:])
+            if old := pairs.get(step):
+                code = mark_if_replaced(code, (old, source.parts[old]), (step, part))
+                if source.is_keyed and not source.parts[old].is_required:
+                    yield f"**({{{name!r}: {code}}} if {old[1:]!r} in {value} else {{}})"
+                    continue
+            yield f"{name}={code}" if is_plain_name(name) else f"**{{{name!r}: {code}}}"
 
     def _aliases(self, record: Type) -> dict[str, str]:
         """Return the keyword that a record's constructor takes for each field."""
@@ -400,12 +422,12 @@ def _replaced_members(source: Type, target: Type) -> dict[str, str]:
 
 def imports_for(statements: Iterable[str], names: Mapping[str, Any]) -> list[str]:
     """Return the imports that a module with the globals ``names`` lacks for some statements."""
-    trees = []
+    nodes: list[ast.AST] = []
     for statement in statements:
         with suppress(SyntaxError):  # a name or default that has no form in Python is left to the user
-            trees.append(ast.parse(statement))
-    used = {node.id for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Name)}
-    defined = {node.name for tree in trees for node in ast.walk(tree) if isinstance(node, ast.ClassDef)}
+            nodes += ast.walk(ast.parse(statement))
+    used = {node.id for node in nodes if isinstance(node, ast.Name)}
+    defined = {node.name for node in nodes if isinstance(node, ast.ClassDef)}
     lines = []
     available = defined | names.keys() | vars(builtins).keys()
     for name in sorted(used - available):

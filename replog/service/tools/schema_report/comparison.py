@@ -3,6 +3,7 @@
 import inspect
 import json
 import sys
+from collections.abc import Iterable
 from typing import Any, Literal
 
 import attrs
@@ -12,7 +13,7 @@ from replog.service.schema.checked_state import CheckedState
 from replog.service.schema.description import Schema, schema_at
 from replog.service.schema.facts import Facts, Type, differences, is_dropped, outermost, type_at
 
-from .code_writer import CodeWriter, imports_for, qualified
+from .code_writer import CodeWriter, classes_of, imports_for, qualified
 
 type Verdict = Literal["safe", "warning", "missing"]
 type Action = Literal["add above", "add", "add keywords", "replace"]
@@ -125,7 +126,14 @@ class Comparison:
         """Return the part that has a member, or None."""
         return next((part for part in self.layout.parts if part._replog_path == member.rpartition(".")[0] + "."), None)
 
+    def value_part_of(self, table: str) -> str:
+        """Return the name of the ``Queue`` or ``KV`` whose values a table stores, or ""."""
+        part = self.part_of(table)
+        is_of_values = part is not None and self.attribute_of(table) in part._replog_value_tables
+        return table.rpartition(".")[0] if is_of_values else ""
+
     def _place(self, member: str) -> tuple[type, str]:
+        """Return the class that declares a member, and the member's attribute in it."""
         part = self.part_of(member)
         layout = self.layout
         cls = layout.cls if part is None else type(part)
@@ -140,9 +148,8 @@ class Comparison:
     def writer(self, member: str) -> CodeWriter:
         """Return the writer for the class that declares ``member``."""
         if (owner := self.owner_of(member)) not in self._writers:
-            current = [type_at(facts, root) for facts in self.new.tables.values() for root in ("key", "row")]
-            for facts in self.new.methods.values():
-                current += [type_at(facts, "arguments"), type_at(facts, "result")]
+            current = classes_at(self.new.tables.values(), "key", "row")
+            current += classes_at(self.new.methods.values(), "arguments", "result")
             self._writers[owner] = CodeWriter(current, self.active)
         return self._writers[owner]
 
@@ -172,6 +179,11 @@ class Comparison:
         return found
 
 
+def classes_at(members: Iterable[Facts], *roots: str) -> list[Type]:
+    """Return the records and enums that some tables or methods have under the paths ``roots``."""
+    return [*classes_of(type_at(facts, root)) for facts in members for root in roots]
+
+
 def is_library(definition: Any) -> bool:
     """Return whether a class or function is replog's own, so that the user cannot edit it."""
     return str(definition.__module__).startswith("replog.")
@@ -182,8 +194,10 @@ def summary(before: Facts, after: Facts, oldest: int = 1) -> str:
     found = list(differences(before, after, oldest))
     reported = {path for path, _ in found}
     for path, fact in after.items():
-        if path not in reported and is_dropped(fact) and not is_dropped(before.get(path, fact)):
+        if path in reported:
+            continue
+        if is_dropped(fact) and not is_dropped(before.get(path, fact)):
             found.append((path, "is dropped"))
-        elif path not in reported and path not in before and not is_dropped(fact):
+        elif path not in before and not is_dropped(fact):
             found.append((path, "is new"))
     return "; ".join(f"{path} {problem}" for path, problem in outermost(found))

@@ -87,7 +87,7 @@ def report_unstorable_rows(comparison: Comparison) -> None:
         member = name
         if not table._awaits_activation(active):
             continue
-        if part is not None and part._replog_migrations and comparison.attribute_of(name) in part._replog_value_tables:
+        if comparison.value_part_of(name) and part._replog_migrations:
             # A client's values survive, or are not sent. Only the service's own code can store others.
             member = part._replog_path[:-1]
             is_first = comparison.attribute_of(name) == part._replog_value_tables[0]

@@ -52,6 +52,7 @@ def _report_handler(
 
 
 def _difference(comparison: Comparison, part: str, old: Fact | None, new: Fact | None, *, is_newest: bool) -> str:
+    """Return how a handler or the type of its result differs from the deployed one, or ""."""
     if old is None:
         return "" if new is None else "is new"
     if new is None:

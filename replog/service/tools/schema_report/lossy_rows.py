@@ -53,7 +53,7 @@ def _row_kinds(facts: Facts) -> Counter[str]:
 
 def report_lossy_rows(comparison: Comparison, frame: Frame, skipped_tables: set[str]) -> None:
     """Try ``up`` and ``down`` on every row of the cluster. If all pass, warn if the row type has shrunk."""
-    for name, table in sorted(frame.layout.tables.items(), key=lambda item: item[0]):
+    for name, table in sorted(frame.layout.tables.items()):
         if name in skipped_tables or name not in comparison.old.tables or not table._awaits_activation(frame.version):
             continue
         if comparison.state is not None and _report_rows(comparison, frame, table):

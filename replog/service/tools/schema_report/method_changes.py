@@ -63,15 +63,18 @@ def report_http_callers(comparison: Comparison) -> None:
 def _successors(gone: list[str], added: list[str], old: dict[str, Facts], new: dict[str, Facts]) -> dict[str, str]:
     """Guess the new name of each removed method: one with the same types, or else the only one of its kind."""
     found: dict[str, str] = {}
+    free = list(added)
     for needs_same_types in (True, False):
-        for name in (name for name in gone if name not in found):
+        for name in gone:
+            if name in found:
+                continue
             group = old[name]["kind"], name.rpartition(".")[0]
-            free = [one for one in added if one not in found.values()]
             alike = [one for one in free if (new[one]["kind"], one.rpartition(".")[0]) == group]
             if needs_same_types:
                 alike = [one for one in alike if serves(new[one], old[name])]
             if alike and (needs_same_types or len(alike) == 1):
                 found[name] = difflib.get_close_matches(name, alike, n=1, cutoff=0)[0]
+                free.remove(found[name])
     return found
 
 
@@ -316,9 +319,9 @@ def _report_internal(comparison: Comparison, name: str, *, is_gated: bool) -> No
         _propose_keywords(comparison, name, f"internal={comparison.target}")
 
 
-def _converted_rows(comparison: Comparison, new: Facts) -> dict[str, str]:
-    """Find the arguments and results whose class a proposed migration converts. Return each class by its path."""
-    classes = {path: fact.code.partition(" = ")[0] for path, fact in new.items()}
+def _converted_rows(comparison: Comparison, old: Facts, new: Facts) -> dict[str, str]:
+    """Find the deployed arguments and results whose new class a proposed migration converts. Return it by path."""
+    classes = {path: fact.code.partition(" = ")[0] for path, fact in new.items() if path in old}
     return {path: cls for path, cls in classes.items() if cls in comparison.converted_rows}
 
 
@@ -329,9 +332,7 @@ def _misconverted_rows(comparison: Comparison, old: Facts, new: Facts) -> list[s
     deployed method had another type than the old row, or where the class is a member of a union.
     """
     misconverted = []
-    for path, cls in _converted_rows(comparison, new).items():
-        if path not in old:
-            continue
+    for path, cls in _converted_rows(comparison, old, new).items():
         is_union_member = path.endswith(")")
         if is_union_member or not is_same(type_at(old, path), comparison.converted_rows[cls]):
             misconverted.append(cls)
@@ -343,7 +344,7 @@ def _is_converted(comparison: Comparison, old: Facts, new: Facts) -> bool:
 
     Such a method needs no ``until=`` form, because ``up`` and ``down`` convert its calls too.
     """
-    inside = tuple(path + step for path in _converted_rows(comparison, new) if path in old for step in ".[( ")
+    inside = tuple(path + step for path in _converted_rows(comparison, old, new) for step in ".[( ")
     return bool(inside) and all(f"{path} ".startswith(inside) for path, _ in differences(old, new))
 
 
@@ -359,12 +360,14 @@ def _propose_older_form(comparison: Comparison, name: str, successor: str) -> st
     pairs = pair_by_type(before, after)
     arguments = []
     for step, part in after.items():
-        if step in pairs or part.is_required:
+        if earlier := pairs.get(step):
+            value = writer.upgrade(earlier[1:], before[earlier], part)
+            value = mark_if_replaced(value, (earlier, before[earlier]), (step, part))
+        elif part.is_required:
             value = TODO
-            if earlier := pairs.get(step):
-                value = writer.upgrade(earlier[1:], before[earlier], part)
-                value = mark_if_replaced(value, (earlier, before[earlier]), (step, part))
-            arguments.append(_argument(method.signature.parameters[step[1:]], value, method.signature))
+        else:
+            continue
+        arguments.append(_argument(method.signature.parameters[step[1:]], value, method.signature))
     call = f"self.{method.function.__name__}({', '.join(arguments)})"
     result = type_at(old, "result")
     converted = "result" if result.kind == "Any" else writer.downgrade("result", type_at(new, "result"), result)
@@ -403,11 +406,18 @@ def _propose_form(comparison: Comparison, name: str, function: str, body: str) -
 
 
 def _argument(parameter: inspect.Parameter, value: str, signature: inspect.Signature) -> str:
-    if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
-        return ("*" if parameter.kind is parameter.VAR_POSITIONAL else "**") + value
+    """Return the code that passes ``value`` for a parameter, by keyword if the signature allows that."""
     is_variadic = any(one.kind is one.VAR_POSITIONAL for one in signature.parameters.values())
-    is_positional = parameter.kind is parameter.POSITIONAL_ONLY or is_variadic
-    return value if is_positional and parameter.kind is not parameter.KEYWORD_ONLY else f"{parameter.name}={value}"
+    match parameter.kind:
+        case parameter.VAR_POSITIONAL:
+            return f"*{value}"
+        case parameter.VAR_KEYWORD:
+            return f"**{value}"
+        case parameter.POSITIONAL_ONLY:
+            return value
+        case parameter.POSITIONAL_OR_KEYWORD if is_variadic:
+            return value
+    return f"{parameter.name}={value}"
 
 
 def _timer_advice(comparison: Comparison, name: str, short_name: str, old: Facts) -> str:
@@ -442,20 +452,27 @@ def report_rejections(comparison: Comparison) -> None:
     added = [name for name in new if name not in old]
     for name in sorted(old):
         subject = f"rejection {name}"
-        if name in new and any(differences(old[name], new[name])):
-            advice = "Older clients read the old attributes. Keep them, or raise a new class beside this one."
-            comparison.report(verdict, subject, summary(old[name], new[name]), advice)
-        elif name in new and (difference := summary(old[name], new[name])):
-            comparison.report("safe", subject, difference)
-        elif name not in new:
-            alike = [one for one in added if not any(differences(old[name], new[one]))]
-            if alike := [one for one in alike if not _is_defined_beside(classes[one], name)]:
-                added.remove(other := difflib.get_close_matches(name, alike, n=1, cutoff=0)[0])
-                advice = f"Older clients catch it by the old name. If {other} is unrelated, keep the class {name}."
-                comparison.report(verdict, subject, f"was renamed to {other}", advice)
-                comparison.edit_class(classes[other], "add", f'rejection_name = "{name}"')
-            else:
-                comparison.report("safe", subject, "is no longer raised")
+        if name in new:
+            difference = summary(old[name], new[name])
+            if any(differences(old[name], new[name])):
+                advice = "Older clients read the old attributes. Keep them, or raise a new class beside this one."
+                comparison.report(verdict, subject, difference, advice)
+            elif difference:
+                comparison.report("safe", subject, difference)
+            continue
+        alike = [
+            one
+            for one in added
+            if not any(differences(old[name], new[one]))
+            if not _is_defined_beside(classes[one], name)
+        ]
+        if alike:
+            added.remove(other := difflib.get_close_matches(name, alike, n=1, cutoff=0)[0])
+            advice = f"Older clients catch it by the old name. If {other} is unrelated, keep the class {name}."
+            comparison.report(verdict, subject, f"was renamed to {other}", advice)
+            comparison.edit_class(classes[other], "add", f'rejection_name = "{name}"')
+        else:
+            comparison.report("safe", subject, "is no longer raised")
     for name in added:
         comparison.report("safe", f"rejection {name}", "is new", "An older client gets a plain replog.Rejected.")
 

@@ -1,14 +1,15 @@
 """Reports the changes to tables and parts, with the declarations that the node's check asks for."""
 
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Mapping
 from typing import Any
 
 from replog.service.schema.description import ROW_VERSION, UNTIL, Schema
 from replog.service.schema.facts import REMOVED, Facts, Type, differences, facts_under, type_at
 from replog.service.schema.table_check import TableProblem
 
-from .code_writer import is_class, is_same, walk
-from .comparison import Comparison, Verdict, is_library, summary
+from .code_writer import is_among, is_class
+from .comparison import Comparison, Verdict, classes_at, is_library, summary
 from .index_changes import report_indexes
 from .lossy_rows import has_gained_facts, has_lost_facts
 
@@ -60,9 +61,9 @@ def _parts(schema: Schema) -> dict[str, set[str]]:
     """Return the names of the tables and methods in each part, outer parts first."""
     parts: dict[str, set[str]] = {}
     for name in sorted([*schema.tables, *schema.methods]):
-        for at in (at for at, character in enumerate(name) if character == "."):
-            member = name[at:].partition(UNTIL)[0]
-            parts.setdefault(name[:at], set()).add(member)
+        for dot in re.finditer(r"\.", name):
+            member = name[dot.start() :].partition(UNTIL)[0]
+            parts.setdefault(name[: dot.start()], set()).add(member)
     return parts
 
 
@@ -116,9 +117,9 @@ def _renamed_and_added(
 
 def _introduced_classes(old: Facts, new: Facts) -> list[Type]:
     """Return the classes in a table's new row type that its old one does not have."""
-    before = _classes([old], "row")
-    after = _classes([new], "row")
-    return [one for one in after if not _is_among(one, before)]
+    before = classes_at([old], "row")
+    after = classes_at([new], "row")
+    return [one for one in after if not is_among(one, before)]
 
 
 def _needs_previous(comparison: Comparison, problems: list[TableProblem], migrated: set[str]) -> bool:
@@ -133,8 +134,8 @@ def _needs_previous(comparison: Comparison, problems: list[TableProblem], migrat
     loses_table = any(not one.path for one in problems)
 
     # Without the old class, replog refuses a method that has a class which a migration introduces.
-    in_methods = _classes(comparison.old.methods.values(), "arguments", "result")
-    shares_class_with_method = any(_is_among(one, in_methods) for one in comparison.introduced)
+    in_methods = classes_at(comparison.old.methods.values(), "arguments", "result")
+    shares_class_with_method = any(is_among(one, in_methods) for one in comparison.introduced)
 
     row_changes = [(old[name], new[name]) for name in migrated]
     is_lossy = any(has_lost_facts(before, after) or has_gained_facts(before, after) for before, after in row_changes)
@@ -150,15 +151,7 @@ def _can_avoid_down(comparison: Comparison, migrated: set[str]) -> bool:
     has_down = any(one.to == comparison.target and one.down for one in declared)
     if not migrated or has_down:
         return False
-    return not any(_value_part_of(comparison, name) for name in migrated)
-
-
-def _classes(members: Iterable[Facts], *roots: str) -> list[Type]:
-    return [one for facts in members for root in roots for one in walk(type_at(facts, root)) if is_class(one)]
-
-
-def _is_among(cls: Type, others: list[Type]) -> bool:
-    return any(one.annotation == cls.annotation and is_same(one, cls) for one in others)
+    return not any(comparison.value_part_of(name) for name in migrated)
 
 
 def _has_same_types(old: Facts, new: Facts) -> bool:
@@ -183,11 +176,11 @@ def _report_accepted(comparison: Comparison, name: str) -> None:
     old = comparison.old.tables[name]
     new = comparison.new.tables.get(name)
     version = comparison.layout.version
-    if new is None and name in comparison.now.tables:
-        comparison.report("warning", subject, "is dropped", f"Activating version {version} deletes its rows.")
-        return
     if new is None:
-        comparison.report("safe", subject, "was removed, and has no rows")
+        if name in comparison.now.tables:
+            comparison.report("warning", subject, "is dropped", f"Activating version {version} deletes its rows.")
+        else:
+            comparison.report("safe", subject, "was removed, and has no rows")
         return
     if difference := summary(facts_under(old, "key", "row"), facts_under(new, "key", "row")):
         advice = f"Version {version} migrates the rows." if _migrates(comparison, name) else ""
@@ -224,17 +217,10 @@ def _report_problems(comparison: Comparison, name: str, problems: list[TableProb
         advice = f"Version {comparison.active} is active, so a new migration needs to={target} and version={target}."
         if int(stored := old[ROW_VERSION].text) > int(now[ROW_VERSION].text):
             advice = f"Without its migrate line, the table must state that its rows have version {stored}."
-            holder = _value_part_of(comparison, name) or name
+            holder = comparison.value_part_of(name) or name
             comparison.edit(holder, "add keywords", f"{comparison.attribute_of(holder)} = ...(row_version={stored})")
             comparison.require_min_version(int(stored))
         comparison.report("missing", subject, "; ".join(f"{one.path} {one.problem}" for one in others), advice)
-
-
-def _value_part_of(comparison: Comparison, table: str) -> str:
-    """Return the name of the ``Queue`` or ``KV`` whose values a table stores, or ""."""
-    part = comparison.part_of(table)
-    is_of_values = part is not None and comparison.attribute_of(table) in part._replog_value_tables
-    return table.rpartition(".")[0] if is_of_values else ""
 
 
 def extended_parts(comparison: Comparison) -> list[str]:
@@ -243,7 +229,7 @@ def extended_parts(comparison: Comparison) -> list[str]:
     new = comparison.new.tables
     extended = set()
     for name in old.keys() & new.keys():
-        part = _value_part_of(comparison, name)
+        part = comparison.value_part_of(name)
         if not part:
             continue
         before = facts_under(old[name], "row.value")
@@ -265,7 +251,7 @@ def _propose_migration(comparison: Comparison, name: str) -> None:
     table: Any = comparison.layout.tables[name]
     old = type_at(comparison.old.tables[name], "row")
     new = type_at(comparison.new.tables[name], "row")
-    if part := _value_part_of(comparison, name):
+    if part := comparison.value_part_of(name):
         name, old, new = part, old.parts[".value"], new.parts[".value"]
     receiver = comparison.attribute_of(name)
     writer = comparison.writer(name)
@@ -273,9 +259,10 @@ def _propose_migration(comparison: Comparison, name: str) -> None:
     arguments.append(f"up=lambda old: {writer.upgrade('old', old, new, is_stored=True)}")
     if part or "previous" not in comparison.keywords:
         arguments.append(f"down=lambda new: {writer.downgrade('new', new, old)}")
-    if "previous" not in comparison.keywords:
-        comparison.converted_rows |= {new.annotation: old} if is_class(new) and "[" not in new.annotation else {}
+    if "previous" not in comparison.keywords and is_class(new) and "[" not in new.annotation:
+        comparison.converted_rows[new.annotation] = old
     is_declared = any(one.to == comparison.target for one in table._migrations)
-    code = f"{receiver}.migrate(\n{''.join(f'    {one},' + chr(10) for one in arguments)})"
+    lines = ",\n    ".join(arguments)
+    code = f"{receiver}.migrate(\n    {lines},\n)"
     comparison.require_version()
     comparison.edit(name, "replace" if is_declared else "add", code)

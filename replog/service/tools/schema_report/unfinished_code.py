@@ -127,7 +127,7 @@ def _running(comparison: Comparison, method: Method, roots: Container[str]) -> I
 
 def _attributes(function: FunctionType) -> set[str]:
     instructions = _instructions(as_written(function).__code__)
-    return {one.argval for one in instructions if one.opname in ("LOAD_ATTR", "LOAD_METHOD")}
+    return {one.argval for one in instructions if one.opname == "LOAD_ATTR"}
 
 
 def _timer_targets(function: FunctionType) -> set[str]:

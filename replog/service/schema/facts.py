@@ -83,32 +83,42 @@ def facts_of(
     """
     inner = (*outer, shape)
     marker = _KEYED if isinstance(shape, Keyed) else ""
-    if shape in outer:
-        yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up", code=shape.name)
-    elif described is not None and isinstance(shape, Record) and described.setdefault(shape, path) != path:
-        yield path, Fact(_DESCRIBED_AT + described[shape], code=marker + shape.name)
-    elif isinstance(shape, Record) and not path.startswith("key"):
-        yield path, Fact(RECORD, code=marker + shape.name)
-        for field in shape.fields:
-            is_addition = field.name in getattr(shape.classes[0], _ADDED_FIELDS, ())
-            for at, fact in field_facts(field, path, inner, described):
-                yield at, fact._replace(is_addition=True) if is_addition else fact
-        for name in sorted(shape.dropped):
-            yield f"{path}.{name}", _dropped_fact(shape.fillers.get(name))
-    elif isinstance(shape, value_codecs.Choice):
-        yield from _choice_facts(shape, path)
-    elif isinstance(shape, value_codecs.Union):
-        yield path, Fact(UNION, code=shape.name)
-        for member in shape.parts:
-            yield from facts_of(member, f"{path}({member.name})", inner, described)
-    else:
-        is_tuple = isinstance(shape, (value_codecs.Fixed, Record))  # in a key, a named tuple is stored by position
-        kind = OPTIONAL if isinstance(shape, value_codecs.Nullable) else shape.name.partition("[")[0]
-        yield path, Fact(f"{TUPLE}{len(shape.parts)}" if is_tuple else kind, code=shape.name)
+
+    def with_parts(kind: str) -> Iterator[tuple[str, Fact]]:
+        yield path, Fact(kind, code=shape.name)
         for position, part in enumerate(shape.parts):
             yield from facts_of(part, f"{path}[{position}]", inner, described)
-        for position, field in enumerate(shape.fields if isinstance(shape, Record) else ()):
-            yield f"{path}.{field.name}{_POSITION}", Fact(str(position))
+
+    if shape in outer:
+        yield path, Fact(f"the type {len(outer) - outer.index(shape)} levels up", code=shape.name)
+        return
+    match shape:
+        case Record() if described is not None and described.setdefault(shape, path) != path:
+            yield path, Fact(_DESCRIBED_AT + described[shape], code=marker + shape.name)
+        case Record() if not path.startswith("key"):
+            yield path, Fact(RECORD, code=marker + shape.name)
+            for field in shape.fields:
+                is_addition = field.name in getattr(shape.classes[0], _ADDED_FIELDS, ())
+                for at, fact in field_facts(field, path, inner, described):
+                    yield at, fact._replace(is_addition=True) if is_addition else fact
+            for name in sorted(shape.dropped):
+                yield f"{path}.{name}", _dropped_fact(shape.fillers.get(name))
+        case Record():  # in a key, a named tuple is stored by position
+            yield from with_parts(f"{TUPLE}{len(shape.parts)}")
+            for position, field in enumerate(shape.fields):
+                yield f"{path}.{field.name}{_POSITION}", Fact(str(position))
+        case value_codecs.Choice():
+            yield from _choice_facts(shape, path)
+        case value_codecs.Union():
+            yield path, Fact(UNION, code=shape.name)
+            for member in shape.parts:
+                yield from facts_of(member, f"{path}({member.name})", inner, described)
+        case value_codecs.Fixed():
+            yield from with_parts(f"{TUPLE}{len(shape.parts)}")
+        case value_codecs.Nullable():
+            yield from with_parts(OPTIONAL)
+        case _:
+            yield from with_parts(shape.name.partition("[")[0])
 
 
 def _dropped_fact(filler: Field | None) -> Fact:
@@ -157,19 +167,23 @@ def _literal(value: Any) -> str:
     if kind := kind_of(cls):
         arguments = (f"{field.alias}={_literal(getattr(value, field.name))}" for field in kind.fields(cls))
         return f"{cls.__name__}({', '.join(arguments)})"
-    if isinstance(value, frozendict):
-        return f"frozendict({_literal(dict(value))})"
-    if isinstance(value, dict):
-        return f"{{{', '.join(f'{_literal(key)}: {_literal(item)}' for key, item in value.items())}}}"
-    if isinstance(value, (set, frozenset)):
-        return f"{'set' if isinstance(value, set) else 'frozenset'}([{', '.join(sorted(map(_literal, value)))}])"
-    if isinstance(value, (list, tuple)):
-        items = ", ".join(map(_literal, value))
-        if isinstance(value, list):
-            return f"[{items}]"
-        return f"({items},)" if len(value) == 1 else f"({items})"
-    if cls is float and not math.isfinite(value):
-        return f"float('{value}')"
+    match value:
+        case frozendict():
+            return f"frozendict({_literal(dict(value))})"
+        case dict():
+            return f"{{{', '.join(f'{_literal(key)}: {_literal(item)}' for key, item in value.items())}}}"
+        case set():
+            return f"set([{', '.join(sorted(map(_literal, value)))}])"
+        case frozenset():
+            return f"frozenset([{', '.join(sorted(map(_literal, value)))}])"
+        case list():
+            return f"[{', '.join(map(_literal, value))}]"
+        case tuple([only]):
+            return f"({_literal(only)},)"
+        case tuple():
+            return f"({', '.join(map(_literal, value))})"
+        case float() if not math.isfinite(value):
+            return f"float('{value}')"
     return re.sub(r"\bdatetime\.(?=[a-z]+[(.])", "", repr(value)) if cls.__module__ == "datetime" else ascii(value)
 
 

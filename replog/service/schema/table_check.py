@@ -62,14 +62,18 @@ def check_steps(layout: Layout) -> None:
     after = tables_of(layout, version)
     for name in before.keys() & after.keys():
         for path, problem in differences(before[name], after[name], layout.oldest):
-            if path.startswith(("key", "row")):
-                advice = f"{layout.tables[name]._advised_name}.migrate(to={version + 1}, ...)"
-                advice = advice if path.startswith("row") else "a new table"
-                cause = _wrong_old(layout, name, version) if path.startswith("row") else ""
-                raise TypeError(
-                    f"{layout.cls.__name__} cannot read the rows of {layout.previous.cls.__name__}: in the table "
-                    f"{name}, {path} {problem}{f'; {cause}' if cause else f'. Declare {advice}'}"
-                )
+            if path.startswith("key"):
+                advice = ". Declare a new table"
+            elif not path.startswith("row"):
+                continue
+            elif cause := _wrong_old(layout, name, version):
+                advice = f"; {cause}"
+            else:
+                advice = f". Declare {layout.tables[name]._advised_name}.migrate(to={version + 1}, ...)"
+            raise TypeError(
+                f"{layout.cls.__name__} cannot read the rows of {layout.previous.cls.__name__}: in the table "
+                f"{name}, {path} {problem}{advice}"
+            )
 
 
 def table_problems(frame: Frame, stored: dict[str, Facts], layout: Layout, *, is_start: bool) -> Iterator[TableProblem]:

@@ -20,13 +20,11 @@ from typing import Any, Final, NamedTuple
 import attrs
 import msgspec
 
-from replog.apply.deploys.versions import FULL_PREPARATIONS
 from replog.service.calls.methods import decode_request
-from replog.service.class_members import Layout
 from replog.service.values.value_codecs import INT, pack
 
 from .checked_state import CheckedState
-from .description import UNTIL, key_for, methods_at
+from .description import UNTIL, key_for
 from .facts import CHOICE, FLAGS, MAPPINGS, OPTIONAL, RECORD, SEQUENCES, TUPLE, UNION, Facts, Type, accepts, type_at
 
 ACTIVATION_TIMERS_MAX: Final = 5_000
@@ -99,14 +97,6 @@ def _forms_by_name(methods: Mapping[str, Facts]) -> dict[str, dict[str, Facts]]:
         inputs = {path: fact for path, fact in facts.items() if not path.startswith("result")}
         grouped.setdefault(key.partition(UNTIL)[0], {})[key] = inputs
     return grouped
-
-
-def broken_by_activation(view: CheckedState, layout: Layout, old: int, new: int) -> Iterator[BrokenTimers]:
-    """Yield each command whose timers would break if a class switched from version ``old`` to ``new``."""
-    before = methods_at(layout, old)
-    after = methods_at(layout, new)
-    is_strict = view.versions.cluster >= FULL_PREPARATIONS
-    return broken_timers(view, before, after, ACTIVATION_TIMERS_MAX, is_strict=is_strict)
 
 
 class _Change(NamedTuple):

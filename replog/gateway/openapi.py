@@ -73,13 +73,15 @@ def openapi_document(service: Description, root_path: str, *, has_tokens: bool) 
         "responses": {f"Status{status}": _problem_response(status) for status in sorted({*_COMMAND_STATUSES, 429})},
     }
     _name_enum_values([schemas, calls, watches])
+    security: dict[str, Any] = {}
     if has_tokens:
+        security = {"security": [{"token": []}]}
         components["securitySchemes"] = {"token": {"type": "http", "scheme": "bearer"}}
     return {
         "openapi": "3.1.0",
         "info": {"title": service.service, "version": str(service.version), "description": service.doc},
         "servers": [{"url": root_path or "."}],
-        **({"security": [{"token": []}]} if has_tokens else {}),
+        **security,
         "paths": calls | watches,
         "components": components,
     }
@@ -89,10 +91,13 @@ def _referenced(parts: list[Any], schemas: dict[str, Any]) -> set[str]:
     """Return the names of the schemas that some parts of the document refer to, at any depth."""
     unseen = {SCHEMA_PATH + name: schema for name, schema in schemas.items()}
     for part in parts:
-        if isinstance(part, dict | list | tuple):
-            parts += part.values() if isinstance(part, dict) else part
-        elif isinstance(part, str) and part in unseen:
-            parts.append(unseen.pop(part))
+        match part:
+            case dict():
+                parts += part.values()
+            case list() | tuple():
+                parts += part
+            case str() if part in unseen:
+                parts.append(unseen.pop(part))
     return {name for name in schemas if SCHEMA_PATH + name not in unseen}
 
 
@@ -114,14 +119,22 @@ def _call(method: MethodDescription, schemas: dict[str, Any], version: int) -> d
         "description": "Keeps the types of this document when a later version of the service is activated.",
         "schema": {**_TEXT, "enum": [str(version)], "default": str(version)},
     }
+    if method.is_command:
+        tag = "commands"
+        parameters = [_KEY_PARAMETER, version_parameter]
+        problems = _problems(_COMMAND_STATUSES)
+    else:
+        tag = "queries"
+        parameters = [version_parameter]
+        problems = _problems(_QUERY_STATUSES)
     return {
         "operationId": method.name,
-        "tags": ["commands" if method.is_command else "queries"],
+        "tags": [tag],
         "summary": method.doc.partition("\n\n")[0].replace("\n", " ") or method.name,
         "description": method.doc,
-        "parameters": [_KEY_PARAMETER, version_parameter] if method.is_command else [version_parameter],
+        "parameters": parameters,
         "requestBody": {"required": True, "content": {"application/json": {"schema": method.arguments}}},
-        "responses": {"200": result, **_problems(_COMMAND_STATUSES if method.is_command else _QUERY_STATUSES)},
+        "responses": {"200": result, **problems},
     }
 
 

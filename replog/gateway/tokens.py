@@ -12,6 +12,7 @@ import hashlib
 import re
 import time
 import tomllib
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -118,12 +119,13 @@ def _tokens_of(entry: dict[str, Any]) -> list[str]:
 def _token_in(authorization: str) -> str:
     """Return the bearer token in an ``Authorization`` header, or the password of Basic authentication, or ""."""
     scheme, _, credentials = authorization.partition(" ")
-    if scheme.lower() != "basic":
-        return credentials.strip() if scheme.lower() == "bearer" else ""
-    try:
-        return base64.b64decode(credentials).decode().partition(":")[2]
-    except ValueError:
-        return ""
+    match scheme.lower():
+        case "bearer":
+            return credentials.strip()
+        case "basic":
+            with suppress(ValueError):
+                return base64.b64decode(credentials).decode().partition(":")[2]
+    return ""
 
 
 def _digest(token: str) -> bytes:

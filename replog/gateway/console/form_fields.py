@@ -73,12 +73,13 @@ def _branches(schema: Schema, definitions: Mapping[str, Schema]) -> list[Schema]
     For example, the schema of ``Order | None`` gives those of ``Order`` and of null. An alternative that came from a
     ``$ref`` gets the class's name as its ``title``, which the form shows as its type.
     """
-    if "$ref" in schema:
-        name = schema["$ref"].removeprefix(SCHEMA_PATH)
-        title = name.removeprefix("Tagged").removesuffix("Input")
-        return [{**one, "title": title} for one in _branches(definitions[name], definitions)]
-    if "anyOf" in schema:
-        return [*_branches(one, definitions) for one in schema["anyOf"]]
+    match schema:
+        case {"$ref": reference}:
+            name = reference.removeprefix(SCHEMA_PATH)
+            title = name.removeprefix("Tagged").removesuffix("Input")
+            return [{**one, "title": title} for one in _branches(definitions[name], definitions)]
+        case {"anyOf": alternatives}:
+            return [*_branches(one, definitions) for one in alternatives]
     return [schema]
 
 
@@ -94,18 +95,18 @@ def _example(schema: Schema, definitions: Mapping[str, Schema], depth: int) -> o
     A record gets its required fields, and a list or dict gets one item. Nesting stops at ``_EXAMPLE_DEPTH_MAX``.
     """
     schema = _branches(schema, definitions)[0]
-    if "const" in schema or "enum" in schema:
-        return schema["const"] if "const" in schema else schema["enum"][0]
     is_deep = depth >= _EXAMPLE_DEPTH_MAX
-    match schema.get("type"):
-        case "object" if "properties" not in schema and "propertyNames" not in schema and not is_deep:
+    match schema:
+        case {"const": value} | {"enum": [value, *_]}:
+            return value
+        case {"type": "object"} if "properties" not in schema and "propertyNames" not in schema and not is_deep:
             return {"key": _example(schema.get("additionalProperties", {}), definitions, depth + 1)}
-        case "object":
+        case {"type": "object"}:
             names = () if is_deep else schema.get("required", ())
             return {name: _example(schema["properties"][name], definitions, depth + 1) for name in names}
-        case "array":
+        case {"type": "array"}:
             items = () if is_deep else schema.get("prefixItems", [schema.get("items")])
             return [_example(item, definitions, depth + 1) for item in items if item]
-        case "string":
+        case {"type": "string"}:
             return _TEXT_EXAMPLES.get(schema.get("format", ""), "")
     return _EMPTY.get(schema.get("type", "null"))

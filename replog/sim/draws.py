@@ -74,9 +74,22 @@ def _words(name: str) -> frozenset[str]:
 
 def _looks_generated(value: Any) -> bool:
     """Return whether a value is unlikely to appear twice by chance."""
-    if isinstance(value, str | bytes):
-        return len(value) > 5
-    return isinstance(value, UUID) or (isinstance(value, int) and value > _NUMBER_MAX)
+    match value:
+        case str() | bytes():
+            return len(value) > 5
+        case int():
+            return value > _NUMBER_MAX
+    return isinstance(value, UUID)
+
+
+def _is_worth_keeping(value: Any) -> bool:
+    """Return whether a made value may become an argument."""
+    match value:
+        case str() | bytes():
+            return len(value) <= _LENGTH_MAX
+        case Decimal():
+            return value.is_finite()
+    return True
 
 
 def _is_harmless(value: Any, place: Place, source: _Source) -> bool:
@@ -143,9 +156,7 @@ class Draws(Random):
         """Keep the values that a step has made. ``method`` is the one that it has called, if any."""
         fresh: dict[_Source, Made] = {}
         for made in values:
-            if isinstance(made.value, str | bytes) and len(made.value) > _LENGTH_MAX:
-                continue
-            if isinstance(made.value, Decimal) and not made.value.is_finite():
+            if not _is_worth_keeping(made.value):
                 continue
             indexes = re.findall(r"\[\d\]", made.origin.path)
             position = indexes[-1] if indexes and not made.field else ""

@@ -15,7 +15,7 @@ from replog.service.values.record_codecs import Record
 
 from .made_values import Borrowed, Origin, records_in
 from .service_workload import SIMULATION_START
-from .steps import ENDS_OF_RUN, Call, Pause, Restart, Setup, Step, StepSandbox, Upgrade, sources_of
+from .steps import ENDS_OF_RUN, Call, Pause, Restart, Setup, Step, StepSandbox, Upgrade, borrowed_origins, sources_of
 
 _RUNS: Final = 3
 """A made value that is the same in this many runs is written as a constant."""
@@ -55,7 +55,7 @@ def _varying_origins(setup: Setup, steps: Sequence[Step], chain_max: int) -> set
         with suppress(*ENDS_OF_RUN):
             sandbox.run_all(steps)
         runs.append(sandbox.made)
-    used = {one.origin for step in steps if isinstance(step, Call) for one in step.borrowed}
+    used = borrowed_origins(steps)
     return {origin for origin in used if any(made.get(origin) != runs[0].get(origin) for made in runs)}
 
 

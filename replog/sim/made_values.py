@@ -66,11 +66,13 @@ def scalars(value: Any, records: Mapping[type, Record], origin: Origin, field: s
     elif record := records.get(type(value)):
         for one in record.fields:
             yield from inside(getattr(value, one.attribute), f"{{}}.{one.attribute}", one.attribute)
-    elif isinstance(value, list | tuple):
-        for index, item in enumerate(value[:_ITEMS_MAX]):
-            yield from inside(item, f"{{}}[{index}]")
-    elif isinstance(value, set | frozenset):
-        yield from inside(sorted(value, key=repr), "sorted({}, key=repr)")
-    elif isinstance(value, Mapping):  # by position, because the keys may be random too
-        yield from inside(list(value), "list({})")
-        yield from inside(list(value.values()), "list({}.values())")
+    else:
+        match value:
+            case list() | tuple():
+                for index, item in enumerate(value[:_ITEMS_MAX]):
+                    yield from inside(item, f"{{}}[{index}]")
+            case set() | frozenset():
+                yield from inside(sorted(value, key=repr), "sorted({}, key=repr)")
+            case Mapping():  # by position, because the keys may be random too
+                yield from inside(list(value), "list({})")
+                yield from inside(list(value.values()), "list({}.values())")

@@ -121,9 +121,14 @@ type Step = Call | Pause | Restart | Upgrade
 type Refusal = CommandFailed | Rejected | SchemaChanged
 
 
+def borrowed_origins(steps: Sequence[Step]) -> set[Origin]:
+    """Return the origins of the made values that the calls pass on."""
+    return {one.origin for step in steps if isinstance(step, Call) for one in step.borrowed}
+
+
 def sources_of(steps: Sequence[Step]) -> set[int]:
     """Return the numbers of the steps from which a later call takes a value."""
-    return {one.origin.step for step in steps if isinstance(step, Call) for one in step.borrowed}
+    return {origin.step for origin in borrowed_origins(steps)}
 
 
 class Setup(NamedTuple):

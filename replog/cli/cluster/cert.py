@@ -16,6 +16,7 @@ from replog.cli.kit.printing import (
     new_table,
     print_json,
     print_note,
+    print_result,
     print_table,
     print_text,
     reporting_result,
@@ -82,11 +83,9 @@ def ca(
             authority.retire()
             step = f"copy {FOLDER_FILES['ca']} to every node and client; the old CA is then no longer trusted"
     with reporting_result():
-        if json:
-            print_json({"directory": str(directory), "cluster": authority.cluster})
-        else:
-            print_text(f"certificate authority of {authority.cluster} in {directory}")
-            print_note(("next:", "bold"), f"  {step}")
+        fields = {"directory": directory, "cluster": authority.cluster}
+        line = f"certificate authority of {authority.cluster} in {directory}"
+        print_result(fields, line, is_json=json, next_step=step)
 
 
 def node(
@@ -345,9 +344,14 @@ def _print_usage_hint(kind: str, folder: Path) -> None:
     print_note(
         ("next:", "bold"), f"  copy {folder} to the machine of {folder.name}, and name its files in replica.toml:"
     )
+    print_tls_table(folder.name)
+
+
+def print_tls_table(folder: str) -> None:
+    """Print the ``[tls]`` table of a configuration file that lies beside the certificate directory ``folder``."""
     print_note("  [tls]")
     for key, file in FOLDER_FILES.items():
-        print_note(f"  {key} = {dumps(f'{folder.name}/{file}')}")
+        print_note(f"  {key} = {dumps(f'{folder}/{file}')}")
 
 
 def _check_days(days: int) -> None:

@@ -5,7 +5,6 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-import attrs
 import trio
 from cyclopts import Parameter
 
@@ -69,7 +68,7 @@ def compact(
             results = [compact_directory(directory, progress)]
         report(results[0])
     if json:
-        print_json({"nodes": [attrs.asdict(result) for result in results]})
+        print_json({"nodes": results})
     return ExitCode.REFUSED if any(result.problems for result in results) else ExitCode.OK
 
 

@@ -8,7 +8,7 @@ from replog.apply.deploys.versions import read_versions
 from replog.cli.inputs.machine_loader import load_machine
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import AsJson
-from replog.cli.kit.printing import print_json, print_line, print_note
+from replog.cli.kit.printing import json_text, print_json, print_line, print_note
 from replog.cli.kit.signals import cleaning_up_on_termination
 from replog.cli.views.progress import bytes_progress
 from replog.cli.views.replay_view import (
@@ -24,7 +24,6 @@ from replog.cli.views.replay_view import (
     step_line,
     warn_of_missing_end,
 )
-from replog.cli.views.row_view import json_text
 lazy from replog.operations.backup.write_journal import journaled_replay
 lazy from replog.service.tools.replay.stored_values import StoredValues
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import aclosing, closing
 from functools import partial
-from itertools import batched, chain
+from itertools import batched
 from typing import Annotated, Any
 
 import attrs
@@ -15,8 +15,15 @@ from replog.apply.repairs import Repair, TimerRepair, TimerRetry
 from replog.cli.inputs import payloads
 from replog.cli.inputs.arguments import parse_pairs
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli.kit.printing import print_json_with_list, print_line, print_result, reporting_result
-from replog.cli.views.row_view import changed_text, json_text, row_fields, row_text
+from replog.cli.kit.printing import (
+    json_text,
+    print_json_with_list,
+    print_line,
+    print_lines,
+    print_result,
+    reporting_result,
+)
+from replog.cli.views.row_view import changed_text, row_fields, row_text
 from replog.errors import ConfigError, OutcomeUnknown
 from replog.operations.data.data_reader import PendingTimer
 from replog.operations.data.repair import RepairClient, check_cancellation, check_retry, checked_reason, open_repairs
@@ -260,8 +267,8 @@ def _print_timers(timers: Iterable[PendingTimer], result: str, options: _Options
         if options.is_json:
             print_json_with_list({"is_dry_run": options.is_dry_run}, "timers", map(timer_fields, timers))
         else:
-            for line in chain(map(timer_line, timers), [result]):
-                print_line(line)
+            print_lines(map(timer_line, timers))
+            print_line(result)
 
 
 async def _submit(repairs: RepairClient, repair: Repair, options: _Options, reading: str) -> int | None:

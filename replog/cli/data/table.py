@@ -8,8 +8,8 @@ from cyclopts import Parameter
 
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
-from replog.cli.kit.printing import new_table, print_json, print_line, print_note, print_result, print_table
-from replog.cli.views.row_view import json_text, row_fields, row_text
+from replog.cli.kit.printing import json_text, new_table, print_json, print_line, print_note, print_result, print_table
+from replog.cli.views.row_view import row_fields, row_text
 from replog.client import connect
 from replog.errors import Refused
 from replog.operations.data.data_reader import DataReader, Row, RowFilter, TableInfo

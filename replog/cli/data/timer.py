@@ -9,9 +9,8 @@ from replog.apply.inspection import Summary
 from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT, FailedTimer
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
-from replog.cli.kit.printing import print_json, print_line, print_note
+from replog.cli.kit.printing import json_text, print_json, print_line, print_lines, print_note
 from replog.cli.views.logged_calls import shortened
-from replog.cli.views.row_view import json_text
 from replog.client import connect
 from replog.operations.data.data_reader import PARKED_CURSOR, DataReader, PendingTimer, TimerPage, bytes_text, time_text
 from replog.service.calls.methods import decode_request
@@ -70,8 +69,7 @@ def list_timers(
 def _print_page(kind: str, count: int, page: TimerPage) -> None:
     shown = len(page.timers)
     print_line(f"{kind} timers: {count:,}" + (f"; {shown:,} follow" if shown < count else ""))
-    for timer in page.timers:
-        print_line(timer_line(timer))
+    print_lines(map(timer_line, page.timers))
     if page.next is not None:
         print_note(f"there may be more; raise --limit, or go on with --after {page.next}")
 

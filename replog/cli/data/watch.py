@@ -1,6 +1,8 @@
 """``replog watch``: print the keys with a prefix, and then every change to them."""
 
 import json
+from collections.abc import Callable
+from functools import partial
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -10,12 +12,15 @@ lazy import trio
 from replog.cli.inputs import payloads
 from replog.cli.inputs.arguments import as_usage_error
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli.kit.printing import print_json, print_line, print_note
+from replog.cli.kit.printing import print_json, print_lines, print_note
 from replog.errors import CommandFailed
 from replog.support.size_groups import change_groups
 lazy from replog.cli.views.log_records import print_records
 lazy from replog.client import Client, ClientOptions, WatchBatch, connect
 lazy from replog.operations.data.json_log import LOG_MARK
+
+type _Change = dict[str, Any]
+"""The fields of one change, as ``--json`` prints them."""
 
 _DECODED_BYTES_MAX: Final = 64 * 1024
 """How many bytes of rows one query sends to a node for decoding. A larger row is sent alone."""
@@ -78,12 +83,12 @@ async def _watch(
         with as_usage_error("{}."):
             batches = client.watch(prefix if table is None else prefix + b"/", after=after, timeout=timeout_s)
         async for batch in batches:
-            if table is not None:
-                _print_rows(batch, await _decode(client, table, batch, timeout_s), is_json=is_json)
-            elif is_json:
-                _print_json(batch, [{"key": change.key, "value": change.value} for change in batch.changes])
+            if table is None:
+                changes = [{"key": change.key, "value": change.value} for change in batch.changes]
+                line_of = partial(_bytes_line, is_hex=is_hex)
+                _print_batch(batch, changes, line_of, is_json=is_json)
             else:
-                _print_text(batch, is_hex=is_hex)
+                _print_batch(batch, await _decode(client, table, batch, timeout_s), _row_line, is_json=is_json)
             if is_once and batch.is_complete:
                 return
 
@@ -96,9 +101,7 @@ async def _table_names(client: Client) -> list[str]:
         return []
 
 
-async def _decode(
-    client: Client, table: str, batch: WatchBatch[bytes, bytes], timeout_s: float
-) -> list[dict[str, Any]]:
+async def _decode(client: Client, table: str, batch: WatchBatch[bytes, bytes], timeout_s: float) -> list[_Change]:
     """Have a node, which has the service's classes, convert the changes of a batch to JSON values."""
     rows = []
     for chunk in change_groups(batch.changes, _DECODED_BYTES_MAX):
@@ -110,27 +113,24 @@ async def _decode(
     ]
 
 
-def _print_rows(batch: WatchBatch[bytes, bytes], changes: list[dict[str, Any]], *, is_json: bool) -> None:
+def _print_batch(
+    batch: WatchBatch[bytes, bytes], changes: list[_Change], line_of: Callable[[_Change], str], *, is_json: bool
+) -> None:
     if is_json:
-        _print_json(batch, changes)
+        position = {"slot": batch.slot, "cursor": batch.cursor, "reset": batch.reset, "is_complete": batch.is_complete}
+        print_json(position | {"changes": changes}, is_line=True)
         return
     if batch.reset:
         print_note(f"snapshot at slot {batch.slot:,}")
-    for change in changes:
-        key = json.dumps(change["key"])
-        print_line(f"delete {key}" if change["is_deleted"] else f"put {key} {json.dumps(change['value'])}")
+    print_lines(map(line_of, changes))
 
 
-def _print_text(batch: WatchBatch[bytes, bytes], *, is_hex: bool) -> None:
-    if batch.reset:
-        print_note(f"snapshot at slot {batch.slot:,}")
-    for change in batch.changes:
-        key = payloads.shown(change.key, is_hex=is_hex)
-        print_line(
-            f"delete {key}" if change.value is None else f"put {key} {payloads.shown(change.value, is_hex=is_hex)}"
-        )
+def _row_line(change: _Change) -> str:
+    key = json.dumps(change["key"])
+    return f"delete {key}" if change["is_deleted"] else f"put {key} {json.dumps(change['value'])}"
 
 
-def _print_json(batch: WatchBatch[bytes, bytes], changes: list[dict[str, Any]]) -> None:
-    position = {"slot": batch.slot, "cursor": batch.cursor, "reset": batch.reset, "is_complete": batch.is_complete}
-    print_json(position | {"changes": changes}, is_line=True)
+def _bytes_line(change: _Change, *, is_hex: bool) -> str:
+    key = payloads.shown(change["key"], is_hex=is_hex)
+    value = change["value"]
+    return f"delete {key}" if value is None else f"put {key} {payloads.shown(value, is_hex=is_hex)}"

@@ -17,6 +17,7 @@ import shlex
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from pathlib import PurePath
 from typing import Any, Literal, TextIO
 
 import attrs
@@ -166,6 +167,12 @@ def print_line(text: str) -> None:
         print(shown(text))
 
 
+def print_lines(lines: Iterable[str]) -> None:
+    """Print each line with ``print_line``, as soon as it is available."""
+    for line in lines:
+        print_line(line)
+
+
 def warn(*warnings: str) -> None:
     """Print each warning to stderr."""
     for warning in warnings:
@@ -242,33 +249,46 @@ def print_json(fields: Mapping[str, Any] | Any, *, schema: int = 1, is_line: boo
     """
     plain = {"schema": schema, **_plain(fields)}
     with to_stdout():
-        print(_json_text(plain, indent=None if is_line else 2))
+        print(json_text(plain, indent=None if is_line else 2))
 
 
 def print_json_with_list(fields: Mapping[str, Any], key: str, items: Iterable[Any]) -> None:
     """Print like ``print_json``, with a list under ``key`` that may not fit in memory. Each item gets one line."""
-    opening = _json_text({"schema": 1, **_plain(fields), key: []}, indent=2).removesuffix("]\n}")
+    opening = json_text({"schema": 1, **_plain(fields), key: []}, indent=2).removesuffix("]\n}")
     separator = ""
     with to_stdout():
         print(opening, end="")
         for item in items:
-            print(f"{separator}\n    {_json_text(_plain(item), indent=None)}", end="")
+            print(f"{separator}\n    {json_text(_plain(item))}", end="")
             separator = ","
         print("\n  ]\n}")
 
 
-def _json_text(plain: object, *, indent: int | None) -> str:
+def json_text(data: object, *, indent: int | None = None) -> str:
+    """Return JSON data as text, with control characters and whatever stdout cannot encode as JSON escapes."""
     is_ascii = (sys.stdout.encoding or "").lower().replace("-", "") != "utf8"
-    return shown_in_json(json.dumps(plain, indent=indent, ensure_ascii=is_ascii))
+    return shown_in_json(json.dumps(data, indent=indent, ensure_ascii=is_ascii))
 
 
-def print_result(fields: Mapping[str, Any] | Any, *lines: str, is_json: bool) -> None:
-    """Print a command's result: ``fields`` for ``--json``, and otherwise the ``lines``."""
+def print_result(
+    fields: Mapping[str, Any] | Any, *lines: str, is_json: bool, is_line: bool = False, next_step: str = ""
+) -> None:
+    """Print a command's result: ``fields`` for ``--json``, and otherwise the ``lines`` and the ``next_step``, if any.
+
+    ``is_line`` is as for ``print_json``.
+    """
     if is_json:
-        print_json(fields)
-    else:
-        for line in lines:
-            print_line(line)
+        print_json(fields, is_line=is_line)
+        return
+    print_lines(lines)
+    if next_step:
+        print_note(("next:", "bold"), f"  {next_step}")
+
+
+def print_labelled(lines: Iterable[tuple[str, str]]) -> None:
+    """Print each label and its text on a line, in two columns."""
+    for label, text in lines:
+        print_text(f"{label:<12} {text}")
 
 
 def shell_command(*words: object, **variables: object) -> str:
@@ -289,13 +309,16 @@ def _plain(value: Any) -> Any:
             return value.value
         case bytes():
             return value.hex()
+        case PurePath():
+            return str(value)
         case Mapping():
             return {str(key): _plain(item) for key, item in value.items()}
         case str() | int() | float() | None:
             return value
-        case list() | tuple() | set() | frozenset():
-            items = sorted(value) if isinstance(value, set | frozenset) else value
-            return [_plain(item) for item in items]
+        case list() | tuple():
+            return [_plain(item) for item in value]
+        case set() | frozenset():
+            return _plain(sorted(value))
     return {name: _plain(getattr(value, name)) for name in _field_names(value)}
 
 

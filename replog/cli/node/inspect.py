@@ -10,7 +10,7 @@ import attrs
 
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import AsJson, Range
-from replog.cli.kit.printing import print_json, print_text
+from replog.cli.kit.printing import print_json, print_labelled, print_lines, print_text
 from replog.cli.views.entry_view import entry_fields, entry_line, members_text
 from replog.cli.views.progress import passes_progress
 from replog.paxos.ballot import node_name
@@ -79,10 +79,9 @@ def _directory_fields(report: DirectoryReport) -> dict[str, Any]:
 
 
 def _slot_fields(slot: SlotReport) -> dict[str, Any]:
-    status = _status(slot)
     if slot.record is None:
-        return {"slot": slot.slot, "status": status, "problem": slot.problem}
-    return entry_fields(slot.slot, slot.record.value) | {"status": status, "ballot": slot.record.ballot}
+        return {"slot": slot.slot, "status": "damaged", "problem": slot.problem}
+    return entry_fields(slot.slot, slot.record.value) | {"status": _status(slot), "ballot": slot.record.ballot}
 
 
 def _print_directory(report: DirectoryReport) -> None:
@@ -97,13 +96,11 @@ def _print_directory(report: DirectoryReport) -> None:
         *_log_lines(report.log),
         *_state_lines(report.state),
     ]
-    for name, text in lines:
-        print_text(f"{name:<12} {text}")
+    print_labelled(lines)
     if report.log.slots:
         print_text()
         print_text(f"{'STATUS':<9} {'BALLOT':<8} {'SLOT':>11}  {'LOG TIME':<24}  {'KIND':<10}  CONTENT")
-    for slot in report.log.slots:
-        print_text(_slot_line(slot))
+        print_lines(map(_slot_line, report.log.slots))
 
 
 def _log_lines(log: LogReport) -> list[tuple[str, str]]:
@@ -148,13 +145,12 @@ def _sizes(part: LogReport | StateReport) -> str:
 
 def _slot_line(slot: SlotReport) -> str:
     if slot.record is None:
-        return f"{_status(slot):<9} {'':<8} {slot.slot:>11,}  {slot.problem}"
+        return f"{'damaged':<9} {'':<8} {slot.slot:>11,}  {slot.problem}"
     return f"{_status(slot):<9} {slot.record.ballot!s:<8} {entry_line(slot.slot, slot.record.value)}"
 
 
 def _status(slot: SlotReport) -> str:
-    if slot.record is None:
-        return "damaged"
+    """Return the status of a slot whose record is intact."""
     return "chosen" if slot.is_chosen else "accepted"
 
 

@@ -3,8 +3,6 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-import attrs
-
 from replog.cli.kit.advice import with_endpoints
 from replog.cli.kit.console import shown
 from replog.cli.kit.printing import print_line, print_note
@@ -62,6 +60,8 @@ def erasure_fields(
     erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: Mapping[str, Any] = {}
 ) -> dict[str, Any]:
     """Return an erasure's fields for ``--json``. An incomplete erasure has no slot and no remaining records."""
+    if not erasure.is_complete:
+        return {"nodes": erasure.nodes, "erased_through": None, "left": None}
     mark = erasure.mark
     left = {
         "idempotency_keys": mark.idempotency_keys,
@@ -74,11 +74,7 @@ def erasure_fields(
         "unchecked_files": erasure.unchecked_files,
         "removed_members": erasure.removed,
     }
-    return {
-        "nodes": [attrs.asdict(node) for node in erasure.nodes],
-        "erased_through": mark.slot if erasure.is_complete else None,
-        "left": left if erasure.is_complete else None,
-    }
+    return {"nodes": erasure.nodes, "erased_through": mark.slot, "left": left}
 
 
 def print_erasure(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: Mapping[str, Any] = {}) -> None:

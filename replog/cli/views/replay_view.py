@@ -14,7 +14,7 @@ from cyclopts import Parameter
 from replog.apply.repairs import decode_repair
 from replog.cli.inputs.backup_streams import PathOrDash, needing_space, readable_backup
 from replog.cli.kit.options import DEV_ENDPOINTS, Endpoints
-from replog.cli.kit.printing import print_line, print_note, warn
+from replog.cli.kit.printing import json_text, print_line, print_note, warn
 from replog.errors import Refused, Unavailable
 from replog.wire.status import format_moment
 lazy from replog.operations.backup.cluster_log import with_cluster_log
@@ -23,7 +23,7 @@ lazy from replog.operations.backup.write_journal import Span, Step
 lazy from replog.service.tools.replay.stored_values import StoredValues
 lazy from replog.storage.datadir.scratch import scratch_folder
 
-from .row_view import changed_text, json_text
+from .row_view import changed_text
 
 ReplayedMachine = Annotated[str, Parameter(metavar="MODULE:CLASS", help="The class that decodes the calls and rows.")]
 FirstBackup = Annotated[

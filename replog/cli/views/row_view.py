@@ -1,19 +1,12 @@
 """Format rows for the output of ``replog table``."""
 
 import json
-import sys
 from typing import Any, Final
 
-from replog.cli.kit.console import shown_in_json
+from replog.cli.kit.printing import json_text
 from replog.operations.data.data_reader import Row
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
-
-
-def json_text(data: Any) -> str:
-    """Return JSON data on one line, with control characters and whatever stdout cannot encode as JSON escapes."""
-    is_utf8 = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
-    return shown_in_json(_encode(data)) if is_utf8 else json.dumps(data)
 
 
 def row_text(row: Row | None) -> str:

@@ -2,7 +2,6 @@
 
 from datetime import UTC, datetime
 
-import attrs
 import trio
 from rich.table import Table
 
@@ -39,7 +38,7 @@ def show_slow(endpoints: tuple[str, ...], *, timeout_s: float, is_json: bool) ->
     found = [*status.slow for status in trio.run(ask).statuses.values()]
     slots = sorted(found, key=lambda slot: -slot.total_ms)[:SHOWN]
     if is_json:
-        print_json({"slow": [attrs.asdict(slot) for slot in slots]})
+        print_json({"slow": slots})
     elif slots:
         print_table(_table(slots, width=stdout_console().width))
     else:

@@ -7,6 +7,7 @@ from typing import Annotated
 import trio
 from cyclopts import Parameter
 
+from replog.cli.inputs.arguments import check_at_least
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Seconds, WholeNumber
 from replog.cli.kit.printing import print_json, print_line, print_note
 from replog.cli.views.status_table import unavailable
@@ -59,10 +60,8 @@ def tail(
         follow: Keep printing records or slots as they are committed, until Ctrl-C.
         timeout: Seconds to wait for an answer; 10 by default, or 2 without NAME.
     """
-    if from_slot is not None and from_slot < 1:
-        raise ConfigError(f"--from must be at least 1, not {from_slot}; slots count from 1.")
-    if lines is not None and lines < 0:
-        raise ConfigError(f"--lines must be at least 0, not {lines}.")
+    check_at_least("--from", from_slot, 1, "; slots count from 1")
+    check_at_least("--lines", lines, 0)
     recent = LINES if lines is None else lines
     if name is None:
         if after is not None:

@@ -7,6 +7,7 @@ from cyclopts import Parameter
 lazy import trio
 
 from replog.cli.inputs import payloads
+from replog.cli.inputs.arguments import consistency_of
 from replog.cli.inputs.payloads import Hex, Lines, fields, shown
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
@@ -40,7 +41,7 @@ def query(
         lines: Send each line of standard input as a query, and print one reply (or JSON object) per line. Queries that
             fail in the state machine are reported on stderr and do not stop the others.
     """
-    consistency: Consistency = "stale" if stale else "linearizable"
+    consistency: Consistency = consistency_of(stale=stale)
     printer = _Printer(is_hex=hex, is_json=json, is_many=lines)
     if lines:
         payloads.check_no_word(request)

@@ -6,6 +6,7 @@ from typing import Annotated
 import trio
 from cyclopts import Parameter
 
+from replog.cli.inputs.arguments import consistency_of
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli.kit.printing import json_text, new_table, print_json, print_line, print_note, print_result, print_table
@@ -26,9 +27,7 @@ def _read[T](
 ) -> T:
     async def run() -> T:
         async with connect(endpoints, name="replog table") as client:
-            return await ask(
-                DataReader(client, consistency="stale" if is_stale else "linearizable", timeout_s=timeout_s)
-            )
+            return await ask(DataReader(client, consistency=consistency_of(stale=is_stale), timeout_s=timeout_s))
 
     return trio.run(run)
 

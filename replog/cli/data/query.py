@@ -1,5 +1,6 @@
 """``replog query``: send read-only queries to the cluster's state machine."""
 
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Annotated
 
@@ -8,12 +9,16 @@ lazy import trio
 
 from replog.cli.inputs import payloads
 from replog.cli.inputs.arguments import consistency_of
-from replog.cli.inputs.payloads import Hex, Lines, fields, shown
-from replog.cli.kit.exit_codes import ExitCode
+from replog.cli.inputs.payloads import Hex, Lines, fields
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli.kit.printing import print_json, print_line, print_note
+from replog.cli.views.reply_printer import ReplyPrinter
 from replog.errors import CommandFailed, ReplogError
-lazy from replog.client import Consistency, connect
+lazy from replog.client import Client, connect
+
+type _Ask = Callable[[Client, bytes], Awaitable[None]]
+"""Sends one query and prints its reply."""
+
+_NAME = "replog query"
 
 
 def query(
@@ -41,62 +46,34 @@ def query(
         lines: Send each line of standard input as a query, and print one reply (or JSON object) per line. Queries that
             fail in the state machine are reported on stderr and do not stop the others.
     """
-    consistency: Consistency = consistency_of(stale=stale)
-    printer = _Printer(is_hex=hex, is_json=json, is_many=lines)
+    printer = ReplyPrinter(is_hex=hex, is_json=json, is_many=lines)
+
+    async def ask(client: Client, payload: bytes) -> None:
+        answer = await client.read(payload, consistency=consistency_of(stale=stale), timeout=timeout)
+        printer.print_reply(answer.reply, fields(answer.reply) | {"applied_through": answer.applied_through})
+
     if lines:
         payloads.check_no_word(request)
-    words = None if lines else [payloads.single(request, is_hex=hex)]
-    trio.run(_query, endpoints, words, consistency, timeout, printer)
-    return ExitCode.REFUSED if printer.failed_count else ExitCode.OK
+        trio.run(_query_lines, endpoints, ask, printer)
+    else:
+        trio.run(_query, endpoints, ask, payloads.single(request, is_hex=hex))
+    return printer.exit_code
 
 
-class _Printer:
-    """Prints query replies as text, hex or JSON, and counts queries and failures."""
-
-    def __init__(self, *, is_hex: bool, is_json: bool, is_many: bool) -> None:
-        self.is_hex = is_hex
-        self._is_json = is_json
-        self.is_many = is_many
-        self.count = 0
-        self.failed_count = 0
-
-    def print(self, reply: bytes, applied_through: int) -> None:
-        if self._is_json:
-            print_json({**fields(reply), "applied_through": applied_through}, is_line=self.is_many)
-        else:
-            print_line(shown(reply, is_hex=self.is_hex))
-
-    def print_failed(self, error: CommandFailed) -> None:
-        self.failed_count += 1
-        if self._is_json:
-            print_json({"failed": error.text}, is_line=True)
-        print_note(("failed:", "bold red"), f" line {self.count}: {error.text}")
+async def _query(endpoints: tuple[str, ...], ask: _Ask, payload: bytes) -> None:
+    async with connect(endpoints, name=_NAME) as client:
+        await ask(client, payload)
 
 
-async def _query(
-    endpoints: tuple[str, ...], words: list[bytes] | None, consistency: Consistency, timeout_s: float, printer: _Printer
-) -> None:
-    """Send the queries in ``words``, or one query per line of standard input if ``words`` is None."""
-    async with connect(endpoints, name="replog query") as client:
-
-        async def ask(requests: list[bytes]) -> None:
-            for request in requests:
-                printer.count += 1
+async def _query_lines(endpoints: tuple[str, ...], ask: _Ask, printer: ReplyPrinter) -> None:
+    """Send one query for each line of standard input."""
+    async with connect(endpoints, name=_NAME) as client, aclosing(payloads.lines(is_hex=printer.is_hex)) as groups:
+        async for group in groups:
+            for payload in group:
                 try:
-                    answer = await client.read(request, consistency=consistency, timeout=timeout_s)
+                    await ask(client, payload)
+                except CommandFailed as error:
+                    printer.print_failure(error.text, {})
                 except ReplogError as error:
-                    if not printer.is_many:
-                        raise
-                    if not isinstance(error, CommandFailed):
-                        error.add_note(f"line {printer.count:,} was not answered, and no later line was sent.")
-                        raise
-                    printer.print_failed(error)
-                else:
-                    printer.print(answer.reply, answer.applied_through)
-
-        if words is not None:
-            await ask(words)
-            return
-        async with aclosing(payloads.lines(is_hex=printer.is_hex)) as groups:
-            async for group in groups:
-                await ask(group)
+                    error.add_note(f"line {printer.count + 1:,} was not answered, and no later line was sent.")
+                    raise

@@ -1,19 +1,19 @@
 """``replog submit``: submit commands to the cluster's state machine and print the replies."""
 
-import itertools
 from collections.abc import Sequence
 from contextlib import aclosing
-from typing import Annotated
+from typing import Annotated, Any
 
 from cyclopts import Parameter
 lazy import trio
 
 from replog.cli.inputs import payloads
-from replog.cli.inputs.payloads import Hex, Lines, fields, shown
+from replog.cli.inputs.payloads import Hex, Lines, fields
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout
-from replog.cli.kit.printing import print_json, print_line, print_note, reporting_result
+from replog.cli.kit.printing import reporting_result
 from replog.cli.kit.runner import is_trouble, trouble_of
+from replog.cli.views.reply_printer import ReplyPrinter
 from replog.errors import CommandFailed, Lacking, ReplogError
 lazy from replog.client import Client, Receipt, connect
 
@@ -44,20 +44,20 @@ def submit(
         lines: Submit each line of standard input as a command, in order, and print one reply (or JSON object) per line.
             Commands that fail in the state machine are reported on stderr and do not stop the others.
     """
-    printer = _Printer(is_hex=hex, is_json=json, is_many=lines)
+    printer = ReplyPrinter(is_hex=hex, is_json=json, is_many=lines)
     if lines:
         payloads.check_no_word(command)
         return trio.run(_submit_lines, endpoints, timeout, printer)
     return trio.run(_submit, endpoints, payloads.single(command, is_hex=hex), timeout, printer)
 
 
-async def _submit(endpoints: tuple[str, ...], payload: bytes, timeout_s: float, printer: _Printer) -> int:
+async def _submit(endpoints: tuple[str, ...], payload: bytes, timeout_s: float, printer: ReplyPrinter) -> int:
     async with connect(endpoints, name=_NAME) as client:
-        printer.print([await client.submit(payload, timeout=timeout_s)])
+        _print_results(printer, [await client.submit(payload, timeout=timeout_s)])
     return ExitCode.OK
 
 
-async def _submit_lines(endpoints: tuple[str, ...], timeout_s: float, printer: _Printer) -> int:
+async def _submit_lines(endpoints: tuple[str, ...], timeout_s: float, printer: ReplyPrinter) -> int:
     async with connect(endpoints, name=_NAME) as client, aclosing(payloads.lines(is_hex=printer.is_hex)) as groups:
         try:
             async for group in groups:
@@ -70,18 +70,18 @@ async def _submit_lines(endpoints: tuple[str, ...], timeout_s: float, printer: _
             lack.add_note(step)
             lack.exit_code = ExitCode.OUTCOME_UNKNOWN
             raise lack from error
-    return ExitCode.REFUSED if printer.failed_count else ExitCode.OK
+    return printer.exit_code
 
 
-async def _submit_group(client: Client, group: Sequence[bytes], timeout_s: float, printer: _Printer) -> None:
-    results: Sequence[object]
+async def _submit_group(client: Client, group: Sequence[bytes], timeout_s: float, printer: ReplyPrinter) -> None:
+    results: Sequence[Any]
     try:
         results = await client.submit_many(group, timeout=timeout_s)
     except CommandFailed as error:
         results = error.results
     except ReplogError as error:
         first = printer.count + 1
-        printer.print(error.results)
+        _print_results(printer, error.results)
         error.add_note(
             f"lines {first:,} to {first + len(group) - 1:,} were sent together: those with a reply above were applied, "
             "and this error concerns the others. No later line was sent."
@@ -89,39 +89,18 @@ async def _submit_group(client: Client, group: Sequence[bytes], timeout_s: float
         if printer.count and error.exit_code == ExitCode.UNREACHABLE:  # that code would claim that nothing was applied
             error.exit_code = ExitCode.OUTCOME_UNKNOWN
         raise
-    printer.print(results)
+    _print_results(printer, results)
 
 
-class _Printer:
-    """Prints the result of each command in order, and counts results and failures."""
-
-    def __init__(self, *, is_hex: bool, is_json: bool, is_many: bool) -> None:
-        self.is_hex = is_hex
-        self._is_json = is_json
-        self.is_many = is_many
-        self.count = 0
-        self.failed_count = 0
-
-    def print(self, results: Sequence[object]) -> None:
-        """Print the commands' ``results`` in order, stopping at the first None (a command whose outcome is unknown)."""
-        for result in itertools.takewhile(lambda result: result is not None, results):
-            self.count += 1
-            if isinstance(result, CommandFailed):
-                self.failed_count += 1
-                with reporting_result("the command failed and changed nothing"):
-                    self._print_failed(result)
-            else:
-                with reporting_result("the command was applied"):
-                    self._print_receipt(result)  # type: ignore[arg-type]
-
-    def _print_receipt(self, receipt: Receipt) -> None:
-        if self._is_json:
-            place = {"slot": receipt.slot, "offset": receipt.offset}
-            print_json({**place, **fields(receipt.reply)}, is_line=self.is_many)
+def _print_results(printer: ReplyPrinter, results: Sequence[Receipt | CommandFailed | None]) -> None:
+    """Print the commands' ``results`` in order, stopping at the first None (a command whose outcome is unknown)."""
+    for result in results:
+        if result is None:
+            return
+        place = {"slot": result.slot, "offset": result.offset}
+        if isinstance(result, CommandFailed):
+            with reporting_result("the command failed and changed nothing"):
+                printer.print_failure(result.text, place, f" (slot {result.slot})")
         else:
-            print_line(shown(receipt.reply, is_hex=self.is_hex))
-
-    def _print_failed(self, error: CommandFailed) -> None:
-        if self._is_json:
-            print_json({"slot": error.slot, "offset": error.offset, "failed": error.text}, is_line=True)
-        print_note(("failed:", "bold red"), f" line {self.count} (slot {error.slot}): {error.text}")
+            with reporting_result("the command was applied"):
+                printer.print_reply(result.reply, place | fields(result.reply))

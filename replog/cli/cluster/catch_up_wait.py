@@ -15,7 +15,7 @@ from cyclopts import Parameter
 
 from replog.cli.kit.options import Seconds
 from replog.cli.kit.printing import print_note, stderr_console
-from replog.cli.views.status_table import fetching_text
+from replog.cli.views.status_table import fetching_text, leader_of
 from replog.client import Client, Members
 from replog.client.admin.cluster_report import ClusterReport, MemberReport, is_catching_up, lag_of
 from replog.client.admin.status_poll import poll_cluster
@@ -82,7 +82,7 @@ class _Progress:
             self.fetched_bytes = member.fetched_bytes
             self.lag_slots = math.inf  # the lag grows during a transfer
             return True
-        is_lag_known = member.up and any(one.up and one.node == report.leader for one in report.members)
+        is_lag_known = member.up and leader_of(report) is not None
         if is_lag_known and not member.is_fetching and (lag := lag_of(member, report.members)) < self.lag_slots:
             self.lag_slots = lag
             return True
@@ -111,12 +111,15 @@ async def wait_until_near(node: str, endpoints: tuple[str, ...], deadline: Deadl
         while True:
             report = (await poll_cluster(endpoints, timeout_s=look_timeout_s(timeout_s))).report
             found = next((member for member in report.members if member.node == node and member.belongs), None)
-            if found is not None and progress.advance(found, report):
-                deadline.on_progress()
-                scope.deadline = deadline.at_s
-            near_count = near_count + 1 if found is not None and is_near(found, report) else 0
-            if found is not None and near_count == NEAR_POLLS:
-                return found
+            if found is None:
+                near_count = 0
+            else:
+                if progress.advance(found, report):
+                    deadline.on_progress()
+                    scope.deadline = deadline.at_s
+                near_count = near_count + 1 if is_near(found, report) else 0
+                if near_count == NEAR_POLLS:
+                    return found
             situation = situation_of(node, found, report)
             report_progress(situation)
             await trio.sleep(POLL_S)
@@ -132,7 +135,8 @@ def is_near(found: MemberReport, report: ClusterReport) -> bool:
     """
     if found.is_voter and is_catching_up(found, report.members):
         return False
-    floor = next((member.compacted_through or 0 for member in report.members if member.node == report.leader), 0)
+    leader = leader_of(report)
+    floor = 0 if leader is None else leader.compacted_through or 0
     return found.up and lag_of(found, report.members) <= NEAR_SLOTS and (found.applied_through or 0) >= floor
 
 

@@ -54,9 +54,11 @@ def compact(
     report = (lambda _result: None) if json else _print_result
     if abandon_archive and not erase:
         raise ConfigError("--abandon-archive is an option of --erase.")
-    if erase and (node or directory is not None):
-        raise ConfigError("--erase works on all members of a running cluster, so it takes no --node and no directory.")
     if erase:
+        if node or directory is not None:
+            raise ConfigError(
+                "--erase works on all members of a running cluster, so it takes no --node and no directory."
+            )
         return trio.run(partial(_erase, endpoints, timeout, report, needs_archive=not abandon_archive, json=json))
     if directory is None:
         results = trio.run(partial(_compact_cluster, endpoints, node, timeout, report))

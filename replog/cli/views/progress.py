@@ -8,6 +8,7 @@ lazy from rich.live import Live
 lazy from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from replog.cli.kit.printing import print_note, stderr_console
+from replog.cli.kit.runner import cause_of
 from replog.cli.kit.signals import cleaning_up_on_termination
 
 _LINE_EVERY_S = 5.0
@@ -43,12 +44,12 @@ def text_progress() -> Callable[[str], None]:
 
 @contextmanager
 def noting_interruption(consequence: str) -> Iterator[None]:
-    """Say what goes on in the cluster if Ctrl-C or SIGTERM ends the block."""
+    """Print ``consequence`` if Ctrl-C or SIGTERM ends the block."""
     with cleaning_up_on_termination():
         try:
             yield
-        except (KeyboardInterrupt, BaseExceptionGroup) as error:
-            if isinstance(error, KeyboardInterrupt) or error.subgroup(KeyboardInterrupt):
+        except BaseException as error:
+            if isinstance(cause_of(error), KeyboardInterrupt):
                 print_note(("note:", "bold"), f"  {consequence}")
             raise
 

@@ -47,6 +47,14 @@ class Column:
     is_number: bool = False
 
 
+def leader_of(report: ClusterReport) -> MemberReport | None:
+    """Return the report of the leader, or None if no leader has answered."""
+    for member in report.members:
+        if member.up and member.node == report.leader:
+            return member
+    return None
+
+
 def state_text(member: MemberReport, report: ClusterReport) -> str:
     """Return a member's STATE cell: ``ok``, or a description of its problem."""
     if not member.up:
@@ -59,10 +67,12 @@ def state_text(member: MemberReport, report: ClusterReport) -> str:
         return f"{state}: {member.problem}" if member.problem else state
     if member.cluster_id != report.cluster_id:
         return "of another cluster"
-    deaf = ", ".join(gap.other(member.node) for gap in report.gaps if member.node in gap.deaf)
-    if member.is_fetching and not member.problem:
+    if member.problem:
+        return member.problem
+    if member.is_fetching:
         return fetching_text(member, report)
-    return member.problem or (f"does not hear {deaf}" if deaf else "ok")
+    deaf = ", ".join(gap.other(member.node) for gap in report.gaps if member.node in gap.deaf)
+    return f"does not hear {deaf}" if deaf else "ok"
 
 
 def brief_state(member: MemberReport, report: ClusterReport) -> str:
@@ -79,16 +89,19 @@ def fetching_text(member: MemberReport, report: ClusterReport) -> str:
 
 def lag_text(member: MemberReport, report: ClusterReport) -> str:
     """Format the number of slots by which a member lags, or a dash if it is down or not a member."""
-    return _number(lag_of(member, report.members)) if member.up and member.belongs else NOTHING
+    return _number(_lag_slots(member, report))
+
+
+def _lag_slots(member: MemberReport, report: ClusterReport) -> int | None:
+    return lag_of(member, report.members) if member.up and member.belongs else None
 
 
 def shown_fields(member: MemberReport, report: ClusterReport) -> dict[str, Any]:
     """Return a node's role, state and lag for ``--json``, as the tables show them."""
-    is_followed = member.up and member.belongs
     return {
         "role": member.role,
         "state": state_text(member, report),
-        "lag_slots": lag_of(member, report.members) if is_followed else None,
+        "lag_slots": _lag_slots(member, report),
     }
 
 

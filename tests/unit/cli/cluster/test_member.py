@@ -8,8 +8,9 @@ import pytest
 import trio
 
 from replog.cli.cluster.catch_up_wait import Deadline, ask_members
-from replog.cli.cluster.join import _resumable
+from replog.cli.cluster.join import RESUME_HINT
 from replog.cli.cluster.member import print_change
+from replog.cli.views.progress import noting_interruption
 from replog.client import Client, Members
 from replog.errors import ConfigError, Refused, Unavailable
 from replog.operations.joining.membership_changes import PlannedChange, adding, check_vacant, moving, replacing
@@ -144,7 +145,7 @@ def test_member_wait_refuses_an_unknown_node_id(replog: Replog) -> None:
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), BaseExceptionGroup("nursery", [KeyboardInterrupt()])])
 def test_an_interrupted_join_prints_how_to_resume(error: BaseException, capsys: pytest.CaptureFixture[str]) -> None:
     """An interrupted join prints how to resume, even if a nursery wraps the interrupt in an exception group."""
-    with pytest.raises(type(error)), _resumable():
+    with pytest.raises(type(error)), noting_interruption(RESUME_HINT):
         raise error
     assert "run the same command again" in capsys.readouterr().err
 

@@ -48,12 +48,13 @@ class Template:
         spell = _hex_digits if self._is_hex else str
         if word.startswith("{{"):
             return lambda _number, _draw: word[1:-1]
-        if word == "{n}":
-            return lambda number, _draw: spell(number)
-        if word == "{run}":
-            return lambda _number, _draw: spell(self._run)
-        if word == "{uuid}":
-            return lambda _number, _draw: uuid.uuid4().hex if self._is_hex else str(uuid.uuid4())
+        match word:
+            case "{n}":
+                return lambda number, _draw: spell(number)
+            case "{run}":
+                return lambda _number, _draw: spell(self._run)
+            case "{uuid}":
+                return lambda _number, _draw: uuid.uuid4().hex if self._is_hex else str(uuid.uuid4())
         if bounds := _RANDOM.fullmatch(word):
             low, high = map(int, bounds.groups())
             if low > high:

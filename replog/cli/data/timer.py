@@ -10,7 +10,7 @@ from replog.apply.timers.failed_timers import PAYLOAD_BYTES_KEPT, FailedTimer
 from replog.cli.kit.exit_codes import ExitCode
 from replog.cli.kit.options import DEV_ENDPOINTS, AsJson, Endpoints, Timeout, WholeNumber
 from replog.cli.kit.printing import json_text, print_json, print_line, print_lines, print_note
-from replog.cli.views.logged_calls import shortened
+from replog.cli.views.logged_calls import brief
 from replog.client import connect
 from replog.operations.data.data_reader import PARKED_CURSOR, DataReader, PendingTimer, TimerPage, bytes_text, time_text
 from replog.service.calls.methods import decode_request
@@ -114,7 +114,7 @@ def _call_text(method: str, arguments: dict[str, Any] | None) -> str:
     """Format a call with the start of each argument's JSON form."""
     if arguments is None:
         return f"{method} (arguments of more than {PAYLOAD_BYTES_KEPT:,} bytes are not kept)"
-    return " ".join([method, *(f"{name}={shortened(json_text(value))}" for name, value in arguments.items())])
+    return " ".join([method, *(f"{name}={brief(json_text(value))}" for name, value in arguments.items())])
 
 
 def _describe(timer: FailedTimer, decoded: dict[str, Any] | None) -> dict[str, Any]:

@@ -22,7 +22,7 @@ from replog.apply.submission_format import (
 from replog.paxos.ballot import NodeId, node_name
 from replog.paxos.membership import Membership
 from replog.paxos.values import Batch, MalformedValue, NoOp, SlotValue, decode_value
-from replog.support.wording import counted
+from replog.support.wording import counted, shortened
 
 lazy from .logged_calls import call_of
 
@@ -40,13 +40,15 @@ def entry_fields(slot: int, value: bytes) -> dict[str, Any]:
     """Return a slot's fields for ``--json``, including every command in full."""
     decoded = _decode(value)
     fields: dict[str, Any] = {"slot": slot, "kind": _kind(decoded), "bytes": len(value)}
-    if isinstance(decoded, Membership):
-        fields |= _members(decoded)
-    if isinstance(decoded, Batch):
-        fields["time_ms"] = decoded.time_ms
-        fields["submissions"] = [_submission(data) for data in decoded.submissions]
-        if (part := decoded.delta) is not None:  # only `inspect` has it
-            fields["delta"] = {name: value for name, value in part._asdict().items() if name != "data"}
+    match decoded:
+        case Membership():
+            fields |= _members(decoded)
+        case Batch():
+            fields["time_ms"] = decoded.time_ms
+            fields["submissions"] = [_submission(data) for data in decoded.submissions]
+            if decoded.delta is not None:  # only `inspect` has it
+                fields["delta"] = decoded.delta._asdict()
+                del fields["delta"]["data"]
     return fields
 
 
@@ -82,10 +84,11 @@ def _time(value: SlotValue | None) -> str:
 
 
 def _summary(value: SlotValue | None, size: int, first: str) -> str:
-    if isinstance(value, Batch):
-        return _batch_summary(value, size, first)
-    if isinstance(value, Membership):
-        return members_text(value)
+    match value:
+        case Batch():
+            return _batch_summary(value, size, first)
+        case Membership():
+            return members_text(value)
     return ""
 
 
@@ -160,7 +163,7 @@ def preview(payload: bytes) -> str:
     except UnicodeDecodeError:
         text = _call_text(payload)
     shown = text if text.isprintable() and text else payload.hex()
-    return shown if len(shown) <= PREVIEW_CHARACTERS else shown[: PREVIEW_CHARACTERS - 2] + ".."
+    return shortened(shown, PREVIEW_CHARACTERS)
 
 
 def _call_text(payload: bytes) -> str:

@@ -34,8 +34,12 @@ async def print_records(
     """
     await check_log(client, name)
     last = await last_position(DataReader(client), name)
-    start = str(max(0, last - (count or 0))) if after is None else after
-    left = sys.maxsize if after is None or count is None else count
+    if after is None:
+        start = str(max(0, last - (count or 0)))
+        left = sys.maxsize
+    else:
+        start = after
+        left = sys.maxsize if count is None else count
     end = sys.maxsize if is_endless else last
     async with aclosing(JsonLogReader(client, name, start, may_skip=after is None, is_cli=True)) as reader:
         records = await reader.read(max(1, left))

@@ -25,6 +25,7 @@ from replog.service.tools.json.json_form import untyped_to_json
 from replog.service.values import keys
 from replog.service.values.value_codecs import INT, pack
 from replog.support.size_groups import size_groups
+from replog.support.wording import shortened
 
 ARGUMENT_CHARACTERS: Final = 100
 ASKED_BYTES_MAX: Final = 64 * 1024
@@ -54,14 +55,14 @@ class LoggedCall:
 
     def __str__(self) -> str:
         texts = {name: json.dumps(data, ensure_ascii=False) for name, data in self.arguments.items()}
-        words = [f"{name:.60}={shortened(text)}" for name, text in texts.items()]
-        key = [f"(idempotency key {shortened(json.dumps(self.idempotency_key))})"] if self.idempotency_key else []
-        return " ".join([shortened(self.method), *words, *key])
+        words = [f"{name:.60}={brief(text)}" for name, text in texts.items()]
+        key = [f"(idempotency key {brief(json.dumps(self.idempotency_key))})"] if self.idempotency_key else []
+        return " ".join([brief(self.method), *words, *key])
 
 
-def shortened(text: str) -> str:
+def brief(text: str) -> str:
     """Cut a text to ``ARGUMENT_CHARACTERS``, and mark the cut."""
-    return text if len(text) <= ARGUMENT_CHARACTERS else text[: ARGUMENT_CHARACTERS - 2] + ".."
+    return shortened(text, ARGUMENT_CHARACTERS)
 
 
 def calls_in(value: bytes) -> Iterator[LoggedCall]:
@@ -92,24 +93,29 @@ def _repair_of(payload: bytes) -> LoggedCall | None:
     """Return an operator's repair as a call of the command that made it. ``replog history`` shows the row."""
     try:
         repair = decode_repair(payload)
-        if isinstance(repair, RowRepair):
-            key = keys.decode(repair.key.removeprefix(f"{repair.table}/".encode()))
-            arguments = {"table": repair.table, "key": untyped_to_json(key)}
-        elif isinstance(repair, RowImport):
-            arguments = {"table": repair.table, "rows": sum(etag != GUARD_ETAG for _, _, etag in repair.rows)}
-        else:
-            arguments = {"id": repair.etag}
+        match repair:
+            case RowRepair():
+                key = keys.decode(repair.key.removeprefix(f"{repair.table}/".encode()))
+                arguments = {"table": repair.table, "key": untyped_to_json(key)}
+            case RowImport():
+                arguments = {"table": repair.table, "rows": sum(etag != GUARD_ETAG for _, _, etag in repair.rows)}
+            case _:
+                arguments = {"id": repair.etag}
     except ValueError, RecursionError, ArithmeticError:
         return None
     return LoggedCall(repair.name, arguments | ({"reason": repair.reason} if repair.reason else {}), b"")
 
 
 def _with_integers(plain: Any) -> Any:
-    if type(plain) is dict:
-        return {key: _with_integers(item) for key, item in plain.items()}
-    if type(plain) is list:
-        return list(map(_with_integers, plain))
-    return INT.structure(plain) if type(plain) is msgspec.msgpack.Ext else plain
+    """Replace the extension values in plain data, which hold large integers, with those integers."""
+    match plain:
+        case dict():
+            return {key: _with_integers(item) for key, item in plain.items()}
+        case list():
+            return list(map(_with_integers, plain))
+        case msgspec.msgpack.Ext():
+            return INT.structure(plain)
+    return plain
 
 
 class ArgumentConverter:
@@ -124,8 +130,8 @@ class ArgumentConverter:
         """Replace the arguments of each call that fits the service's present types."""
         asked = [call for call in calls if 0 < len(call.payload) <= ASKED_BYTES_MAX]
         for group in size_groups(asked, lambda call: len(call.payload), ASKED_BYTES_MAX):
-            found = await self._ask("?calls", {"requests": [call.payload for call in group]}, dict[str, Any] | None)
-            for call, arguments in zip(group, found or (), strict=False):
+            found = await self._typed_arguments([call.payload for call in group])
+            for call, arguments in zip(group, found, strict=False):
                 if arguments is not None:
                     call.arguments = arguments
                     call.is_typed = True
@@ -138,14 +144,16 @@ class ArgumentConverter:
         except ReplogError:
             return None
 
-    async def _ask(self, name: str, arguments: dict[str, Any], item: Any) -> list[Any] | None:
+    async def _typed_arguments(self, requests: list[bytes]) -> list[dict[str, Any] | None]:
+        """Return the arguments of each request, or None where they do not fit. The list is empty if no node tells."""
         if trio.current_time() < self._paused_until_s:
-            return None
+            return []
         try:
-            reply = await self._client.query(pack((name, arguments)), consistency="stale", timeout=self._timeout_s)
-            return msgspec.json.decode(reply, type=list[item])
+            query = pack(("?calls", {"requests": requests}))
+            reply = await self._client.query(query, consistency="stale", timeout=self._timeout_s)
+            return msgspec.json.decode(reply, type=list[dict[str, Any] | None])
         except CommandFailed, msgspec.DecodeError:
             self._paused_until_s = math.inf
         except ReplogError:
             self._paused_until_s = trio.current_time() + RETRY_AFTER_S
-        return None
+        return []

@@ -68,16 +68,18 @@ def opened_source(backup: Path | None, archive: Path | None, endpoints: tuple[st
 def step_fields(step: Step, values: StoredValues) -> dict[str, Any]:
     """Return when a step happened and what it ran, for ``--json``."""
     command = step.command
-    arguments: dict[str, Any]
-    if step.kind == "repair":
-        repair = decode_repair(command.payload)
-        method = repair.name
-        arguments = {"reason": repair.reason}
-    elif step.kind in ("migration", "activation"):
-        method = "migrate_step" if step.kind == "migration" else "activate"
-        arguments = {}
-    else:
-        method, arguments = values.call(command.payload, command.version, is_timer=step.kind == "timer")
+    arguments: dict[str, Any] = {}
+    match step.kind:
+        case "repair":
+            repair = decode_repair(command.payload)
+            method = repair.name
+            arguments = {"reason": repair.reason}
+        case "migration":
+            method = "migrate_step"
+        case "activation":
+            method = "activate"
+        case _:
+            method, arguments = values.call(command.payload, command.version, is_timer=step.kind == "timer")
     return {
         "time": datetime.fromtimestamp(command.time_ms / 1000, UTC).isoformat(timespec="milliseconds"),
         "slot": command.slot,
@@ -92,10 +94,14 @@ def step_fields(step: Step, values: StoredValues) -> dict[str, Any]:
 
 def step_line(fields: dict[str, Any]) -> str:
     """Format the result of ``step_fields`` as one line."""
-    arguments = (f"{name}={json_text(value)}" for name, value in fields["arguments"].items())
-    what = f"{fields['method']}({', '.join(arguments)})"
-    if fields["kind"] in ("migration", "activation"):
-        what = f"{'to' if fields['kind'] == 'migration' else 'of'} version {fields['version']}"
+    match fields["kind"]:
+        case "migration":
+            what = f"to version {fields['version']}"
+        case "activation":
+            what = f"of version {fields['version']}"
+        case _:
+            arguments = (f"{name}={json_text(value)}" for name, value in fields["arguments"].items())
+            what = f"{fields['method']}({', '.join(arguments)})"
     return f"{fields['time']}  slot {fields['slot']:,}  {fields['kind']} {what}"
 
 

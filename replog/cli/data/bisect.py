@@ -80,8 +80,9 @@ def bisect(
         bisection = Bisection(machine, store, journal)
         checked = bisection.check_end(names, last)
         failing = [name for name, violations in checked.items() if violations]
-        culprit = bisection.find(failing, first, last) if failing else None
-    found = None if culprit is None else _fields(culprit, StoredValues(machine, is_exact=True))
+        found = None
+        if failing:
+            found = _fields(bisection.find(failing, first, last), StoredValues(machine, is_exact=True))
     if json:
         print_json(attrs.asdict(span) | {"good": first, "bad": last, "checked": list(checked), "found": found})
     else:

@@ -107,8 +107,12 @@ async def _tail(
     async with connect(endpoints, name="replog log tail") as client:
         converter = ArgumentConverter(client, timeout_s)
         if method is not None:
-            oldest = _oldest_slot(report) if from_slot is None else from_slot
-            count = lines if from_slot is None else 1  # with --from, one match shows that there is something to print
+            if from_slot is None:
+                oldest = _oldest_slot(report)
+                count = lines
+            else:
+                oldest = from_slot
+                count = 1  # one match shows that there is something to print
             matches = await _last_matches(client, method, oldest, last, count)
             wants_past_calls = bool(lines or from_slot)
             if not matches and wants_past_calls:

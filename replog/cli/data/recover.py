@@ -108,7 +108,7 @@ def apply(
     """
     warn(*ownership_warnings(directory))
     planned = read_plan(plan)
-    (loaded, machine) = _load(config)
+    loaded, machine = _load(config)
     warnings = list(planned.warnings)
     identity, stood, replayed = recover(
         planned, directory, archive=archive, tell=print_note, warn=warnings.append, **machine
@@ -170,7 +170,7 @@ def verify(
         directory: The directory that `replog recover apply` created.
     """
     planned = read_plan(plan)
-    (_, machine) = _load(config)
+    _, machine = _load(config)
     warnings = list(planned.warnings)
     stood, replayed = verify_recovered(
         planned, directory, archive=archive, tell=print_note, warn=warnings.append, **machine
@@ -212,7 +212,5 @@ def _print_plan(plan: RecoveryPlan) -> None:
     print_text()
     for sentence in plan.says:
         print_text(f"- {sentence}")
-    if plan.open_slots:
-        newest_ms = max(one.time_ms for one in plan.open_slots)
-        if newest_ms:
-            print_text(f"- The newest surviving command has the log time {format_moment(newest_ms)}.")
+    if newest_ms := max((one.time_ms for one in plan.open_slots), default=0):
+        print_text(f"- The newest surviving command has the log time {format_moment(newest_ms)}.")

@@ -11,7 +11,7 @@ import stat
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final
 
@@ -99,13 +99,6 @@ def copy_to_stream(backup: Path, stream: BinaryIO, name: Path) -> None:
 
 
 @contextmanager
-def spool_directory() -> Iterator[Path]:
-    """Yield a private temporary directory for a piped backup."""
-    with scratch_folder() as folder:
-        yield folder
-
-
-@contextmanager
 def needing_space(place: object, advice: str) -> Iterator[None]:
     """Turn a full disk into ``Lacking``, whose exit code tells a scheduler that a retry can succeed."""
     try:
@@ -124,22 +117,29 @@ def readable_backup(path: Path) -> Iterator[Path]:
         ConfigError: stdin is a terminal.
         Lacking: The temporary directory is full.
     """
-    if not (path == STANDARD or is_fifo(path)):
+    if path == STANDARD:
+        if sys.stdin.isatty():
+            raise ConfigError("stdin is a terminal; pipe a backup into the command, or name a backup file.")
+        with _temporary_copy(sys.stdin.buffer, "stdin") as copy:
+            yield copy
+    elif is_fifo(path):
+        with path.open("rb") as pipe, _temporary_copy(pipe, str(path)) as copy:
+            yield copy
+    else:
         yield path
-        return
-    if path == STANDARD and sys.stdin.isatty():
-        raise ConfigError("stdin is a terminal; pipe a backup into the command, or name a backup file.")
-    with spool_directory() as folder:
+
+
+@contextmanager
+def _temporary_copy(source: BinaryIO, name: str) -> Iterator[Path]:
+    """Yield a file with the backup from ``source``. Errors from the block call that file ``name``."""
+    with scratch_folder() as folder:
         copy = folder / "piped.backup"
-        with (
-            nullcontext(sys.stdin.buffer) if path == STANDARD else path.open("rb") as source,
-            needing_space(copy, "Set TMPDIR to a directory with space for the backup, or name a backup file."),
-        ):
+        with needing_space(copy, "Set TMPDIR to a directory with space for the backup, or name a backup file."):
             _spool(source, copy)
         try:
             yield copy
         except ReplogError as error:
-            error.args = (str(error).replace(str(copy), "stdin" if path == STANDARD else str(path)),)
+            error.args = (str(error).replace(str(copy), name),)
             raise
 
 

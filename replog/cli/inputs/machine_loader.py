@@ -24,13 +24,11 @@ def load_machine(name: str) -> StateMachine:
 
 def configured_machine(file: Path | None, name: str) -> StateMachine:
     """Load the state machine that a configuration names. Raise ``ConfigError`` if it is unset or cannot be loaded."""
-    if not name and file is None:
+    if name:
+        return load_machine(name)
+    if file is None:
         raise ConfigError("no state machine is named; set REPLOG_STATE_MACHINE=module:Class, or pass --state-machine.")
-    if not name:
-        raise ConfigError(
-            f'{file}: state_machine is missing; add state_machine = "module:Class", or pass --state-machine.'
-        )
-    return load_machine(name)
+    raise ConfigError(f'{file}: state_machine is missing; add state_machine = "module:Class", or pass --state-machine.')
 
 
 def machine_maker(name: str) -> Callable[[], StateMachine] | None:

@@ -44,12 +44,17 @@ def single(word: str | None, *, is_hex: bool) -> bytes:
     return _decoded(os.fsencode(word), is_hex=is_hex, where=repr(word))
 
 
+def _input_bytes_max(*, is_hex: bool) -> int:
+    """Return the most input that one payload can take. In hexadecimal, a byte takes two digits and a space."""
+    return PAYLOAD_BYTES_MAX * (3 if is_hex else 1)
+
+
 def _all_input(*, is_hex: bool) -> bytes:
     stdin = stdin_descriptor()
     data = bytearray()
     while chunk := read_available(stdin):
         data += chunk
-        if len(data) > PAYLOAD_BYTES_MAX * (3 if is_hex else 1):
+        if len(data) > _input_bytes_max(is_hex=is_hex):
             raise ConfigError(f"{_NAME} is larger than any payload can be; use --lines to send each line separately.")
     if not data:
         raise ConfigError(f'{_NAME} is empty, or closed; give the payload as an argument, or "" for none.')
@@ -84,7 +89,7 @@ async def lines(*, is_hex: bool) -> AsyncGenerator[list[bytes]]:
     """
     decoder = LineDecoder(
         _NAME,
-        line_bytes_max=PAYLOAD_BYTES_MAX * (3 if is_hex else 1),
+        line_bytes_max=_input_bytes_max(is_hex=is_hex),
         advice="save it as UTF-8, or use --hex for exact bytes",
         allows_nul=True,
         prefers_lf=True,

@@ -26,8 +26,12 @@ def header_lines(kind: Format, fields: Sequence[str] | None) -> list[str]:
     """Return what precedes the rows. ``fields`` are those of the row's record, or None for any other row type."""
     if kind == "jsonl":
         return []
-    names = ["row"] if fields is None else fields
-    return [_csv_line(key_header(fields), names)]
+    return [_csv_line(key_header(fields), row_headers(fields))]
+
+
+def row_headers(fields: Sequence[str] | None) -> Sequence[str]:
+    """Return the names of the row's columns: the fields of a record, and otherwise ``row``."""
+    return ["row"] if fields is None else fields
 
 
 def key_header(fields: Sequence[str] | None) -> str:

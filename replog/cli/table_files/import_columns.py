@@ -13,7 +13,7 @@ from replog.service.tools.json.csv_cells import Spelling
 from replog.service.tools.json.json_scalars import closest, shown
 from replog.service.tools.queries.import_check import Columns
 
-from .export_formats import key_header
+from .export_formats import key_header, row_headers
 
 COLUMNS_MAX: Final = 2**14
 """As many as a spreadsheet has. The limit bounds the memory for a file without line ends."""
@@ -56,7 +56,7 @@ class ColumnMatch:
     """
 
     def __init__(self, line: int, header: Sequence[str], fields: Sequence[str] | None, options: FileOptions) -> None:
-        names = ["row"] if fields is None else list(fields)
+        names = row_headers(fields)
         self._line = line
         self._header = header
         self._known = {key_header(fields), *names}
@@ -117,7 +117,7 @@ class ColumnMatch:
 
 def spellings_by_column(table: TableInfo, columns: Columns) -> list[tuple[int, Spelling]]:
     """Return the first column of the key and the column of each field that the file has, each with its spelling."""
-    names = ["row"] if table.fields is None else table.fields
+    names = row_headers(table.fields)
     places = [columns.key[0], *map(columns.fields.get, names)]
     return [(at, spelling) for at, spelling in zip(places, table.spellings, strict=False) if at is not None]
 

@@ -22,7 +22,7 @@ from replog.service.tools.queries.import_check import Columns, Content
 from replog.support.spreadsheet_cells import SEPARATORS, has_lost_digits, is_error_value
 
 from . import import_copy_text as copy_text
-from .export_formats import is_escaped, is_export_header, key_header
+from .export_formats import is_escaped, is_export_header, key_header, row_headers
 from .import_columns import COLUMNS_MAX, ColumnMatch, FileOptions, folded, spellings_by_column
 from .import_file import RECORD_CHARACTERS_MAX, Lines
 
@@ -203,7 +203,7 @@ class _DialectCheck:
 def _with_text_defaults(options: FileOptions) -> FileOptions:
     """Return the options for PostgreSQL's text format. It is read verbatim, because no spreadsheet has touched it."""
     null = copy_text.NULL if options.null is None else options.null
-    return attrs.evolve(options, null=null, is_verbatim=True, decimal_mark=options.decimal_mark or ".")
+    return attrs.evolve(options, null=null, is_verbatim=True)
 
 
 class CsvFile:
@@ -222,7 +222,7 @@ class CsvFile:
             options = _with_text_defaults(options)
         self._lines = lines
         self._options = options
-        names = ["row"] if table.fields is None else table.fields
+        names = row_headers(table.fields)
         number = self._read_header([key_header(table.fields), *names, *options.key, *options.columns.values()])
         self._is_export = (
             is_export_header(self._header_record.cells, self._header_record.quoted) and not self._is_padded

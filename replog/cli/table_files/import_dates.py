@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from itertools import starmap
 from typing import Final
 
 from replog.operations.data.table_import import Findings
@@ -35,9 +36,9 @@ class DateOrder:
                 held_characters += len(str(cells))
                 if held_characters <= _HELD_CHARACTERS_MAX:
                     continue
-            yield from (self._rewritten(*one) for one in held)
+            yield from starmap(self._rewritten, held)
             held.clear()
-        yield from (self._rewritten(*one) for one in held)
+        yield from starmap(self._rewritten, held)
 
     def _dates(self, cells: Content) -> dict[int, re.Match[str]]:
         by_column = cells if isinstance(cells, dict) else dict(enumerate(cells))

@@ -33,12 +33,12 @@ class DevGateway:
         """The port of the last run, which the next one keeps."""
 
     @property
-    def text(self) -> str:
-        """The URL, or why there is none."""
-        return self.url or f"none: {self._obstacle}"
+    def absence(self) -> str:
+        """Why there is no gateway, if ``url`` is None."""
+        return f"none: {self._obstacle}"
 
     async def run(self, endpoints: Sequence[str], wants_usual_port: bool, task_status: trio.TaskStatus[None]) -> None:
-        """Serve until cancelled. The task has started once ``text`` is known."""
+        """Serve until cancelled. The task has started once it listens, or once it is clear that it cannot."""
         try:
             if not self._obstacle:
                 await self._serve(endpoints, wants_usual_port, task_status)

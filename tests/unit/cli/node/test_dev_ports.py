@@ -1,6 +1,6 @@
 """The status pages of ``replog dev`` keep their addresses from one run to the next."""
 
-from replog.cli.node.dev import _Plan, _Session
+from replog.cli.node.dev import _DevOptions, _Session
 from tests.ports import base_port
 
 
@@ -9,8 +9,8 @@ def addresses(session: _Session) -> list[str]:
 
 
 def test_a_later_run_has_the_same_addresses_and_a_simultaneous_one_has_others() -> None:
-    plan = _Plan(3, base_port(3), None, "shop_sm:Shop")
-    first, beside, later = (_Session(plan, None, is_json=True) for _ in range(3))
+    options = _DevOptions(3, base_port(3), None, "shop_sm:Shop")
+    first, beside, later = (_Session(options, None, is_json=True) for _ in range(3))
     with first._ports, beside._ports:
         usual = addresses(first)
         assert len({*usual, *addresses(beside)}) == 6

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from replog import ConfigError, LocalCluster, NodeId, format_directory
-from replog.cli.node.dev import _Plan, _Screen, _wait_for_start, dev
+from replog.cli.node.dev import _DevOptions, _Screen, _wait_for_start, dev
 from replog.cli.node.dev_gateway import DevGateway
 
 REPORT: Any = SimpleNamespace(members=[SimpleNamespace(admin_address="127.0.0.1:9")])
@@ -16,7 +16,7 @@ REPORT: Any = SimpleNamespace(members=[SimpleNamespace(admin_address="127.0.0.1:
 
 def screen_of(gateway: DevGateway, *, is_service: bool) -> _Screen:
     unused: Any = None
-    return _Screen(_Plan(3, 7101, None, "app:App", is_service=is_service), unused, unused, unused, gateway)
+    return _Screen(_DevOptions(3, 7101, None, "app:App", is_service=is_service), unused, unused, unused, gateway)
 
 
 def test_a_service_gets_the_console_and_a_hint_to_call_it() -> None:

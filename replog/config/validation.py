@@ -157,8 +157,10 @@ class Problem:
 
     def line(self, origins: Mapping[str, str], file: str) -> str:
         """Format the error, prefixed with the value's origin from ``origins``, or else with ``file``."""
-        origin = origins.get(f"{self.table}.{self.key}" if self.table else self.key, file)
-        return f"{origin}: {f'[{self.table}] ' if self.table else ''}{self.text}"
+        if not self.table:
+            return f"{origins.get(self.key, file)}: {self.text}"
+        origin = origins.get(f"{self.table}.{self.key}", file)
+        return f"{origin}: [{self.table}] {self.text}"
 
 
 def problems(error: BaseException, place: tuple[str, ...] = ()) -> Iterator[Problem]:
@@ -168,17 +170,18 @@ def problems(error: BaseException, place: tuple[str, ...] = ()) -> Iterator[Prob
         error: The cattrs error, or an exception nested in it.
         place: The field names that lead to ``error``, outermost first.
     """
-    if isinstance(error, ClassValidationError):
-        noted, others = error.group_exceptions()
-        for inner, note in noted:
-            yield from problems(inner, (*place, note.name))
-        for inner in others:
-            yield from problems(inner, place)
-    elif isinstance(error, ForbiddenExtraKeysError):
-        for name in sorted(error.extra_fields):
-            yield Problem("".join(place), name, _unknown(name, error.cl))
-    else:
-        yield _of_a_field(error, place)
+    match error:
+        case ClassValidationError():
+            noted, others = error.group_exceptions()
+            for inner, note in noted:
+                yield from problems(inner, (*place, note.name))
+            for inner in others:
+                yield from problems(inner, place)
+        case ForbiddenExtraKeysError():
+            for name in sorted(error.extra_fields):
+                yield Problem("".join(place), name, _unknown(name, error.cl))
+        case _:
+            yield _of_a_field(error, place)
 
 
 def _of_a_field(error: BaseException, place: tuple[str, ...]) -> Problem:
@@ -201,13 +204,13 @@ def _of_a_field(error: BaseException, place: tuple[str, ...]) -> Problem:
 
 
 def _unknown(name: str, kind: type) -> str:
-    names = [field.name for field in attrs.fields(kind)]
-    homes = [table for table, other in TABLES.items() if hasattr(attrs.fields(other), name)]
-    if homes:
-        return f"{name} is in the wrong place; it belongs under [{homes[0]}]."
-    if kind is not ReplicaConfig and hasattr(attrs.fields(ReplicaConfig), name):
+    """Return the message about a key that the options class ``kind`` does not have."""
+    for table, other in TABLES.items():
+        if name in attrs.fields_dict(other):
+            return f"{name} is in the wrong place; it belongs under [{table}]."
+    if kind is not ReplicaConfig and name in attrs.fields_dict(ReplicaConfig):
         return f"{name} is in the wrong place; it belongs at the top of the file, before every [table]."
-    close = difflib.get_close_matches(name, names, n=1)
+    close = difflib.get_close_matches(name, attrs.fields_dict(kind), n=1)
     if close:
         return f"{name} is not a setting; did you mean {close[0]}?"
     return f"{name} is not a setting; remove it, and `replog config check` lists the valid ones."

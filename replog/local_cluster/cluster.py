@@ -435,7 +435,7 @@ class LocalCluster:
         return self.folder / f"{name}.toml"
 
     def _config_text(self, name: str) -> str:
-        members = {node_name(node): address for node, address in self._members.items()}
+        members = dict(zip(self.nodes, self.endpoints, strict=True))
         top = {"data_dir": str(self.data_dir(name)), "state_machine": self._state_machine}
         others = self._settings if self._certificates is None else self._certificates.added_to(self._settings, name)
         return toml({**top, **others, **self._settings_of(name), "members": members})
@@ -491,5 +491,6 @@ def replica_environment() -> dict[str, str]:
 
 def _port_for(name: str, base_port: int | None) -> int:
     """Return a joining node's port: the next one after ``base_port`` if it is free, or else any free port."""
-    port = base_port + parse_node(name) - 1 if base_port else 0
-    return port if port and is_free(port) else free_ports(1)[0]
+    if base_port and is_free(port := base_port + parse_node(name) - 1):
+        return port
+    return free_ports(1)[0]

@@ -58,9 +58,12 @@ def is_changed(folder: Path) -> bool:
 
 
 def _formatted(folder: Path) -> list[NodeId]:
-    directories = [path for path in children(folder) if re.fullmatch(r"n\d+", path.name)]
-    names = [path.name for path in directories if exists(path / IDENTITY_FILE)]
-    return sorted(NodeId(int(name.removeprefix("n"))) for name in names)
+    """Return the nodes whose data directories in ``folder`` are formatted, in order."""
+    nodes = []
+    for path in children(folder):
+        if re.fullmatch(r"n\d+", path.name) and exists(path / IDENTITY_FILE):
+            nodes.append(NodeId(int(path.name.removeprefix("n"))))
+    return sorted(nodes)
 
 
 def cluster_in(folder: Path) -> bytes:
@@ -163,8 +166,8 @@ def check_folder(folder: Path, replicas: int) -> None:
     if there.st_uid != os.geteuid() or there.st_mode & stat.S_IWOTH:
         raise ConfigError(f"{folder} belongs to another user or is world-writable; choose a directory of your own.")
     nodes = [node_name(NodeId(number)) for number in range(1, replicas + 1)]
-    names = [LOCK_FILE, CLUSTER_ID_FILE, *nodes, *(f"{node}{end}" for node in nodes for end in (".toml", ".log"))]
-    for name in names:
+    node_files = [*(node, f"{node}.toml", f"{node}.log") for node in nodes]
+    for name in (LOCK_FILE, CLUSTER_ID_FILE, *node_files):
         if is_symlink(folder / name):
             raise ConfigError(f"{folder / name} is a symbolic link; remove it, or choose another directory.")
 

@@ -7,6 +7,7 @@ power of two could be off by a factor of two, which would hide the effect of a s
 import itertools
 import operator
 from array import array
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
@@ -45,11 +46,11 @@ class Quantiles(msgspec.Struct, frozen=True):
 
     def at(self, quantile: float) -> int:
         """Return the value at ``quantile`` (0.99 for p99), accurate to 3.2 %, or 0 if the histogram is empty."""
-        rank = quantile * self.count
-        for bucket, seen in enumerate(itertools.accumulate(self.counts)):
-            if seen and seen >= rank:
-                return _middle(bucket)
-        return 0
+        count = self.count
+        if not count:
+            return 0
+        rank = max(1, quantile * count)
+        return _middle(bisect_left(list(itertools.accumulate(self.counts)), rank))
 
 
 class Histogram:
@@ -62,7 +63,7 @@ class Histogram:
 
     def add(self, value: int) -> None:
         """Record one non-negative value."""
-        bucket = _BUCKET_OF[value] if value < _LISTED else min(_bucket(value), BUCKETS - 1)
+        bucket = _BUCKET_OF[value] if value < _LISTED else _bucket(value)
         self._counts[bucket] += 1
         self.total += value
 

@@ -17,7 +17,7 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeGuard
+from typing import TypeGuard
 
 import cyclopts
 
@@ -89,12 +89,11 @@ def add_command(
         group: The section of the command list to show it in.
         tokens: The command-line arguments.
     """
-    groups: dict[str, Any] = {} if group is None else {"group": group}
     if name in tokens:
         module_name, _, function = target.partition(":")
-        app.command(getattr(importlib.import_module(module_name), function), name=name, **groups)
+        app.command(getattr(importlib.import_module(module_name), function), name=name, group=group)
     else:
-        app.command(target, name=name, help=summary, **groups)
+        app.command(target, name=name, help=summary, group=group)
 
 
 def tune_gc() -> None:

@@ -123,7 +123,7 @@ class _StopHandlers:
     """
 
     def __init__(
-        self, on_stop: Callable[[str], None] | None, next_one: Handler | None, on_hangup: Callable[[], None] | None
+        self, on_stop: Callable[[str], None], next_one: Handler | None, on_hangup: Callable[[], None] | None
     ) -> None:
         self._on_stop = on_stop
         self._next_one = next_one
@@ -137,9 +137,10 @@ class _StopHandlers:
         """When the first stop signal arrived. It is set before ``_on_later_signal`` becomes a handler."""
 
     def install(self) -> None:
-        for number in _STOP_SIGNALS:
-            if number != SIGHUP or self._is_hangup_an_end or self._on_hangup is not None:
-                signal.signal(number, self._on_first_signal)
+        signal.signal(signal.SIGINT, self._on_first_signal)
+        signal.signal(signal.SIGTERM, self._on_first_signal)
+        if self._is_hangup_an_end or self._on_hangup is not None:
+            signal.signal(SIGHUP, self._on_first_signal)
 
     def uninstall(self) -> None:
         for number, handler in self._previous.items():
@@ -163,15 +164,14 @@ class _StopHandlers:
             signal.raise_signal(number)
 
     def _stop(self, number: int) -> None:
-        if self._on_stop is not None:
-            self._on_stop(signal.Signals(number).name)
+        self._on_stop(signal.Signals(number).name)
         self.scope.cancel()
 
 
 @contextmanager
 def stopped_by_signals(
     *,
-    on_stop: Callable[[str], None] | None = None,
+    on_stop: Callable[[str], None] = lambda _name: None,
     next_one: Handler | None = None,
     on_hangup: Callable[[], None] | None = None,
 ) -> Iterator[None]:

@@ -50,7 +50,8 @@ class Quantiles(msgspec.Struct, frozen=True):
         if not count:
             return 0
         rank = max(1, quantile * count)
-        return _middle(bisect_left(list(itertools.accumulate(self.counts)), rank))
+        sums = list(itertools.accumulate(self.counts))
+        return _middle(bisect_left(sums, rank))
 
 
 class Histogram:

@@ -3,7 +3,9 @@
 
 def shortened(text: str, length_max: int, mark: str = "..") -> str:
     """Cut a text to ``length_max`` characters, the last of which are then ``mark``."""
-    return text if len(text) <= length_max else text[: length_max - len(mark)] + mark
+    if len(text) <= length_max:
+        return text
+    return text[: length_max - len(mark)] + mark
 
 
 def counted(count: int, noun: str) -> str:

@@ -1,5 +1,6 @@
 """``replog log tail``: print or follow the records of a ``Log``, or the committed slots."""
 
+import math
 from contextlib import aclosing
 from fnmatch import fnmatchcase
 from typing import Annotated
@@ -121,21 +122,21 @@ async def _tail(
             if not (matches or is_endless):
                 return
             first = from_slot or min(matches, default=last + 1)
-        await _print_slots(client, converter, first, None if is_endless else last, method, is_json=is_json)
+        await _print_slots(client, converter, first, math.inf if is_endless else last, method, is_json=is_json)
 
 
 async def _print_slots(
-    client: Client, converter: ArgumentConverter, first: int, last: int | None, method: str | None, *, is_json: bool
+    client: Client, converter: ArgumentConverter, first: int, last: float, method: str | None, *, is_json: bool
 ) -> None:
-    """Print the slots from ``first`` to ``last``. If ``last`` is None, follow the log, also through outages."""
+    """Print the slots from ``first`` to ``last``. If ``last`` is infinite, go on through outages."""
     async with aclosing(client.follow(first)) as log:
-        entries = through_outages(log, print_note) if last is None else log
+        entries = through_outages(log, print_note) if math.isinf(last) else log
         async for entry in entries:
             calls = _calls(entry.value, method)
             if calls or method is None:
                 await converter.convert(calls)
                 _print_entry(entry.slot, entry.value, calls, is_json=is_json)
-            if last is not None and entry.slot >= last:
+            if entry.slot >= last:
                 return
 
 

@@ -253,13 +253,12 @@ async def _repair_parked(
                         select(page)
             else:
                 select([await repairs.find_timer(which, arguments)])
-            if not options.is_dry_run:
-                for batch in batched(selected, PAGE_ROWS_MAX, strict=False):
-                    repaired.extend(await repairs.submit_for_each(kind, batch, options.reason))
-        if options.is_dry_run:
-            _print_timers(selected, f"Dry run: nothing was changed. Selected timers: {len(selected):,}.", options)
-        else:
-            _print_timers(repaired, f"{verb} timers: {len(repaired):,}.", options)
+            if options.is_dry_run:
+                _print_timers(selected, f"Dry run: nothing was changed. Selected timers: {len(selected):,}.", options)
+                return
+            for batch in batched(selected, PAGE_ROWS_MAX, strict=False):
+                repaired.extend(await repairs.submit_for_each(kind, batch, options.reason))
+        _print_timers(repaired, f"{verb} timers: {len(repaired):,}.", options)
 
 
 def _print_timers(timers: Iterable[PendingTimer], result: str, options: _Options) -> None:

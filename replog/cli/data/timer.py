@@ -1,6 +1,6 @@
 """``replog timer list``: show the timers that have failed recently, and the parked and pending ones."""
 
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import trio
 from cyclopts import Parameter
@@ -15,6 +15,16 @@ from replog.client import connect
 from replog.operations.data.data_reader import PARKED_CURSOR, DataReader, PendingTimer, TimerPage, bytes_text, time_text
 from replog.service.calls.methods import decode_request
 from replog.service.tools.json.json_form import untyped_to_json
+
+
+class _Timers(NamedTuple):
+    """What ``replog timer list`` shows. ``failed`` has the JSON fields of the recent failures."""
+
+    failed_count: int
+    failed: list[dict[str, Any]]
+    summary: Summary
+    parked: TimerPage
+    pending: TimerPage
 
 
 def list_timers(
@@ -74,10 +84,7 @@ def _print_page(kind: str, count: int, page: TimerPage) -> None:
         print_note(f"there may be more; raise --limit, or go on with --after {page.next}")
 
 
-async def _fetch(
-    endpoints: tuple[str, ...], method: str, limit: int, after: str | None, timeout_s: float
-) -> tuple[int, list[dict[str, Any]], Summary, TimerPage, TimerPage]:
-    """Return the number of failures, the recent ones, the numbers of timers, and the parked and the pending page."""
+async def _fetch(endpoints: tuple[str, ...], method: str, limit: int, after: str | None, timeout_s: float) -> _Timers:
     async with connect(endpoints, name="replog timer list") as client:
         reader = DataReader(client, timeout_s=timeout_s)
         summary = await reader.summary()
@@ -95,7 +102,7 @@ async def _fetch(
             await reader.check_method(method)
         calls = await reader.calls([timer.payload for timer in recent])
     rows = [_describe(timer, call.arguments) for timer, call in zip(recent, calls, strict=True)]
-    return failed.count, rows, summary, parked, pending
+    return _Timers(failed.count, rows, summary, parked, pending)
 
 
 def timer_fields(timer: PendingTimer) -> dict[str, Any]:

@@ -122,7 +122,8 @@ def _left(erasure: ErasureResult, jobs: Mapping[str, int] | None, logs: Mapping[
         )
     if jobs is None:
         yield "checkpoints of logs and jobs in queues, which could not be counted; see `replog table list`"
-    for queue, count in (jobs or {}).items():
+        jobs = {}
+    for queue, count in jobs.items():
         if count:
             name = shown(queue)
             yield f"jobs in {name}: {count:,}; a worker finishes them, or remove one with `replog call {name}.discard`"

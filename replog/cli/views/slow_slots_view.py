@@ -14,6 +14,8 @@ from replog.wire.status import SlowSlot
 from .status_table import unavailable
 
 SHOWN = 20
+_OPTIONAL = ("METHODS", "TRACE")
+"""The columns that are left out if they are empty."""
 _DROP_ORDER = ("BYTES", "COMMANDS", "QUEUE", "DISK", "QUORUM", "APPLY")
 """The columns to drop on a narrow terminal, in order. ``--json`` always includes them."""
 
@@ -52,11 +54,8 @@ def _table(slots: list[SlowSlot], *, width: int) -> Table:
     widths = {}
     for heading in rows[0]:
         cells = [row[heading] for row in rows]
-        widths[heading] = max(map(len, [heading, *cells]))
-    if not any(slot.trace for slot in slots):
-        del widths["TRACE"]
-    if not any(slot.methods for slot in slots):
-        del widths["METHODS"]
+        if any(cells) or heading not in _OPTIONAL:
+            widths[heading] = max(map(len, [heading, *cells]))
     for heading in _DROP_ORDER:
         gaps_width = 2 * (len(widths) - 1)
         if sum(widths.values()) + gaps_width > width:

@@ -8,7 +8,7 @@ import datetime
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from decimal import Decimal
-from functools import cached_property
+from functools import cache, cached_property, lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -188,6 +188,21 @@ def _masked_detail(plain: Any, blanked: Blanked) -> Any:
     return plain
 
 
+class _Marks(NamedTuple):
+    """Whether a type is marked as secret as a whole, and whether any type within it is."""
+
+    on_whole: bool
+    anywhere: bool
+
+
+@lru_cache(maxsize=1024)
+def _marks_of(shape: Shape | None) -> _Marks:
+    if shape is None:
+        return _Marks(False, False)
+    on_whole = SECRET_MARK in shape.constraints or any(map(has_mark, shape.alternatives))
+    return _Marks(on_whole, any(map(has_mark, shape.walk())))
+
+
 class _Walk:
     """Copies plain data, with a blank of the same type for each secret scalar.
 
@@ -203,20 +218,26 @@ class _Walk:
         self._marked = marked
         self._typed = typed
         self._secrets = secrets
+        self._is_secret_name = cache(is_secret_name)  # each record of a list has the same names
 
     def fields(self, plain: dict[Any, Any], shapes: Mapping[str, Shape], is_secret: bool) -> dict[Any, Any]:
         """Copy a call's arguments or a record's fields."""
         copied = {}
         for name, value in plain.items():
             is_marked = name in self._marked and not (name in shapes and name in self._typed)
-            copied[name] = self._value(value, shapes.get(name), is_secret or is_marked, is_secret_name(name))
+            copied[name] = self._value(value, shapes.get(name), is_secret or is_marked, self._is_secret_name(name))
         return copied
 
     def _value(self, plain: Any, shape: Any, is_secret: bool, is_named: bool) -> Any:
         if plain is None:
             return None
-        if shape is not None:
-            is_secret |= SECRET_MARK in shape.constraints or any(map(has_mark, shape.alternatives))
+        marks = _marks_of(shape)
+        if type(plain) not in (list, dict):
+            is_secret |= marks.anywhere
+            return self._scalar(plain, shape and shape.present, is_secret, is_named) if is_secret or is_named else plain
+        is_secret |= marks.on_whole
+        if type(plain) is dict and hasattr(shape, "shapes"):
+            return self.fields(plain, shape.shapes, is_secret)
         match shape, plain:
             case Nullable(), _:
                 return self._value(plain, shape.present, is_secret, is_named)
@@ -228,19 +249,13 @@ class _Walk:
                 return [self._value(*pair, is_secret, is_named) for pair in zip(plain, shape.parts, strict=True)]
             case Pairs(), list() if all(type(item) is list and len(item) == 2 for item in plain):
                 return [self._pair(item, shape.parts, is_secret, is_named) for item in plain]
-            case _, dict() if hasattr(shape, "shapes"):
-                return self.fields(plain, shape.shapes, is_secret)
-        # The value is a scalar, or does not fit its type.
-        if shape is not None:
-            is_secret |= any(map(has_mark, shape.walk()))
+        is_secret |= marks.anywhere  # the value does not fit its type
         match plain:
             case dict():
                 return self.fields(plain, {}, is_secret)
             case [key, _] if is_secret_name(_text_of(key)) and not (is_secret or is_named):
                 return self._pair(plain, (None, None), is_secret, is_named)
-            case list():
-                return [self._value(item, None, is_secret, is_named) for item in plain]
-        return self._scalar(plain, shape, is_secret, is_named)
+        return [self._value(item, None, is_secret, is_named) for item in plain]
 
     def _pair(self, pair: list[Any], shapes: Any, is_secret: bool, is_named: bool) -> list[Any]:
         """Copy an item of a mapping, whose key names its value."""

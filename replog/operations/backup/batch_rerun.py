@@ -94,7 +94,7 @@ class BatchRerun:
         self._caches = caches_of(machine)
         self._has_failed_timers = bool(delta.counts.timers_failed)
         self._other_indexes = _other_indexes(machine, store)
-        self.logged = _logged_run([(one, self._compared(writes), flag) for one, writes, flag in commands], delta)
+        self.logged = self._logged_run(delta)
         self.has_tables = hooks_of(machine).is_service
         self.payloads = {command.offset: command.payload for command, _, _ in commands}
         self.values = ComparableValues(machine, read_versions(store).machine)
@@ -103,6 +103,16 @@ class BatchRerun:
         may_lack_timers = bool(self.blanked and self.logged.timers)
         self.has_exact_timers = not (self._has_failed_timers or has_internal_commands or may_lack_timers)
         """Whether a run takes the timers through the same steps as the leader did."""
+
+    def _logged_run(self, delta: Delta) -> Run:
+        """Return the results in a delta. A command whose reply it lacks, such as a timer, counts as done."""
+        replies = dict(_replies(delta))
+        without_reply: tuple[Status, bytes | None] = ("done", None)
+        results = {}
+        for command, writes, _ in self._commands:
+            status, reply = replies.get(command.offset, without_reply)
+            results[command.offset] = Result(status, reply, self._compared(writes))
+        return Run(results, timers_written_in(delta.records))
 
     def _compared(self, writes: Writes) -> Writes:
         """Leave out the entries of the indexes that this code would build or delete."""
@@ -131,8 +141,7 @@ class BatchRerun:
                     result = self._apply(state, command, clock, detector)
                     if logged.reply is None and result.status != "failed":
                         result = result._replace(status="done", reply=None)
-                    if result.timers:
-                        timers.write(result.timers)
+                    timers.write(result.timers)
                     if state.key_record is not None:  # for a retry in the same batch
                         IdempotencyTable(store).add(replace(state.key_record, reply=logged.reply or b""))
                 results[command.offset] = result
@@ -172,17 +181,6 @@ def _other_indexes(machine: StateMachine, store: StateStore) -> tuple[bytes, ...
     own = hooks_of(machine).index_functions(versions.machine)
     logged = {record.prefix: record.function for record in versions.indexes}
     return tuple(prefix for prefix, _ in own.items() ^ logged.items())
-
-
-def _logged_run(commands: list[tuple[Command, Writes, bool]], delta: Delta) -> Run:
-    """Return the results in a delta. A command whose reply it lacks, such as a timer, counts as done."""
-    replies = dict(_replies(delta))
-    without_reply: tuple[Status, bytes | None] = ("done", None)
-    results = {}
-    for command, writes, _ in commands:
-        status, reply = replies.get(command.offset, without_reply)
-        results[command.offset] = Result(status, reply, writes)
-    return Run(results, timers_written_in(delta.records))
 
 
 def _replies(delta: Delta) -> Iterator[tuple[int, tuple[Status, bytes]]]:

@@ -146,11 +146,11 @@ def _judge(rerun: BatchRerun, runs: dict[Clock, Run]) -> Verdict:
             fields_of = partial(result_fields, rerun, offset)
             fields = {clock: fields_of(result) for clock, result in results.items()}
             further = (fields_of(run.results[offset]) for run in _further_runs(rerun))
-            fit = _fit(fields_of(logged), fields, sites, further)
+            fit = _Sample(fields, sites, further).fit(fields_of(logged))
             verdict.varying[offset] = fit.varying
             if fit.differing:
-                verdict.mismatches[offset] = Mismatch(offset, fit.differing, fit.doubt or doubt)
-                if not (fit.doubt or doubt):
+                mismatch = verdict.mismatches[offset] = Mismatch(offset, fit.differing, fit.doubt or doubt)
+                if mismatch.doubt is None:
                     return verdict
         if any(result.timers.keys() != first.timers.keys() for result in results.values()):
             timer_doubt = timer_doubt or _RANDOM_TIMER
@@ -167,19 +167,14 @@ def _judge_timers(rerun: BatchRerun, runs: dict[Clock, Run], verdict: Verdict) -
     sites = _call_sites(result for run in runs.values() for result in run.results.values())
     fields = {clock: timer_fields(rerun, run.timers) for clock, run in runs.items()}
     further = (timer_fields(rerun, run.timers) for run in _further_runs(rerun))
-    fit = _fit(timer_fields(rerun, rerun.logged.timers), fields, sites, further)
+    fit = _Sample(fields, sites, further).fit(timer_fields(rerun, rerun.logged.timers))
     setters = [offset for offset, result in results.items() if result.timers]
     for offset in setters:
         verdict.varying.setdefault(offset, set()).update(fit.varying)
     if not fit.differing:
         return
     doubt = (fit.doubt or _doubt(sites)) if rerun.has_exact_timers else _INEXACT_TIMERS
-    if doubt is None and _may_replace_random_timer(runs):
-        doubt = _RANDOM_TIMER
-    if doubt is None and (
-        earlier := _unexplained(verdict)
-    ):  # a command that has differed may have set other timers too
-        doubt = earlier[0].doubt
+    doubt = doubt or _doubt_from_commands(runs, verdict)
     if doubt is None:
         verdict.mismatches[None] = Mismatch(None, fit.differing, None, is_in_timers=True)
         return
@@ -187,6 +182,14 @@ def _judge_timers(rerun: BatchRerun, runs: dict[Clock, Run], verdict: Verdict) -
         doubt = Doubt(doubt.reason)
     for offset in setters or results:
         verdict.mismatches.setdefault(offset, Mismatch(offset, fit.differing, doubt, is_in_timers=True))
+
+
+def _doubt_from_commands(runs: dict[Clock, Run], verdict: Verdict) -> Doubt | None:
+    """Return why the commands of a batch may have set other timers although the code is the same, or None."""
+    if _may_replace_random_timer(runs):
+        return _RANDOM_TIMER
+    earlier = _unexplained(verdict)  # a command that has differed may have set other timers too
+    return earlier[0].doubt if earlier else None
 
 
 def _may_replace_random_timer(runs: dict[Clock, Run]) -> bool:
@@ -240,36 +243,64 @@ class _Fit(NamedTuple):
     doubt: Doubt | None = None
 
 
-def _fit(logged: Fields, runs: Mapping[Clock, Fields], sites: list[CallSite], further: Iterable[Fields]) -> _Fit:
-    """Compare the log with the runs in this time zone. If it differs, look for a harmless cause.
+class _Sample:
+    """What several runs have given for one command, or for the timers of a batch.
 
-    ``further`` makes its runs on demand. They are needed only after the last round, if nothing else is a cause.
+    Args:
+        runs: The fields of each run so far.
+        sites: Where the runs have called a clock, drawn a random value or the like.
+        further: Makes more runs on demand, in the search for a rare branch.
     """
-    local = {clock: run for clock, run in runs.items() if clock.zone_h is None}
-    abroad = {clock: run for clock, run in runs.items() if clock.zone_h is not None}
-    only_draws = bool(sites) and all(site.kind is Kind.RANDOMNESS for site in sites)
-    comparison = _compare_alike(logged, runs if only_draws else local, in_any_order=False)
-    fit = _Fit(comparison.varying, tuple(sorted(comparison.differing)))
-    if not fit.differing and comparison.defaulted:
-        return _Fit(fit.varying, tuple(sorted(comparison.defaulted)), _NEW_DEFAULT)
-    if not fit.differing:
-        return fit
-    if not _compare_alike(logged, local, in_any_order=True).differing:
-        return fit._replace(doubt=_OTHER_ORDER)
-    if abroad and not only_draws and not _compare_alike(logged, abroad, in_any_order=True).differing:
-        return fit._replace(doubt=_OTHER_ZONE)
-    branches = {frozenset(run) for run in runs.values()}
-    if len(branches) > 1 and _doubt(sites) is None:  # too few runs may be alike to show what varies
-        return fit._replace(doubt=_OTHER_BRANCH)
-    has_random_ids = _doubt(sites) is None and any(site.kind is Kind.RANDOMNESS for site in sites)
-    if abroad and has_random_ids and any(_differs_in(fit.differing, run, local) for run in further):
-        return fit._replace(doubt=_RARE_BRANCH)
-    return fit
+
+    def __init__(self, runs: Mapping[Clock, Fields], sites: list[CallSite], further: Iterable[Fields]) -> None:
+        self._runs = runs
+        self._sites = sites
+        self._further = further
+        self._local = {clock: run for clock, run in runs.items() if clock.zone_h is None}
+        self._abroad = {clock: run for clock, run in runs.items() if clock.zone_h is not None}
+        """The runs in other time zones. Only the last round has them."""
+
+        call_kinds = {site.kind for site in sites}
+        self._draws = Kind.RANDOMNESS in call_kinds
+        self._only_draws = call_kinds == {Kind.RANDOMNESS}
+        """Whether the code draws random values and reads no clock, so that a run in any time zone counts."""
+
+    def fit(self, logged: Fields) -> _Fit:
+        """Compare the log with the runs in this time zone. If it differs, look for a harmless cause."""
+        comparable = self._runs if self._only_draws else self._local
+        comparison = _compare_alike(logged, comparable, in_any_order=False)
+        if differing := tuple(sorted(comparison.differing)):
+            return _Fit(comparison.varying, differing, self._harmless_cause(logged, differing))
+        if defaulted := tuple(sorted(comparison.defaulted)):
+            return _Fit(comparison.varying, defaulted, _NEW_DEFAULT)
+        return _Fit(comparison.varying, ())
+
+    def _harmless_cause(self, logged: Fields, differing: Sequence[str]) -> Doubt | None:
+        """Return the first cause that the runs offer for a difference, or None. The costliest test comes last."""
+        if _fits_in_any_order(logged, self._local):
+            return _OTHER_ORDER
+        if self._abroad and not self._only_draws and _fits_in_any_order(logged, self._abroad):
+            return _OTHER_ZONE
+        if _doubt(self._sites) is not None:  # the caller names that call, which says more than the causes below
+            return None
+        branches = {frozenset(run) for run in self._runs.values()}
+        if len(branches) > 1:  # too few runs may be alike to show what varies
+            return _OTHER_BRANCH
+        is_last_round = bool(self._abroad)
+        if is_last_round and self._draws and self._has_rare_branch(differing):
+            return _RARE_BRANCH
+        return None
+
+    def _has_rare_branch(self, fields: Sequence[str]) -> bool:
+        """Return whether a further run differs from the earlier runs in all these fields, as the log does."""
+        return any(
+            _compare_alike(run, self._local, in_any_order=False).differing.issuperset(fields) for run in self._further
+        )
 
 
-def _differs_in(fields: Sequence[str], run: Fields, others: Mapping[Clock, Fields]) -> bool:
-    """Return whether a run differs from the other runs of the same code in all these fields, as the log does."""
-    return _compare_alike(run, others, in_any_order=False).differing.issuperset(fields)
+def _fits_in_any_order(logged: Fields, runs: Mapping[Clock, Fields]) -> bool:
+    """Return whether the log fits the runs if the order of a list does not count."""
+    return not _compare_alike(logged, runs, in_any_order=True).differing
 
 
 def _compare_alike(logged: Fields, runs: Mapping[Clock, Fields], *, in_any_order: bool) -> FieldComparison:

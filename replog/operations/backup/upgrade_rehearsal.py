@@ -166,11 +166,12 @@ def rehearse(
     """
     source = stored_source(backup, archive)
     after = source.began_after
-    if not source.segments and source.obstacle is not None:
-        raise source.obstacle
-    if not source.segments and not is_activated:
-        reason = source.gap or f"the archive {archive} has no slot after the backup's slot {after:,}"
-        raise Refused(f"{reason}; use an older backup.")
+    if not source.segments:
+        if source.obstacle is not None:
+            raise source.obstacle
+        if not is_activated:
+            reason = source.gap or f"the archive {archive} has no slot after the backup's slot {after:,}"
+            raise Refused(f"{reason}; use an older backup.")
     with source.temporary_state(progress) as store:
         result = _replay(source, store, machine, settings, progress)
         if result.difference is not None:

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from replog.apply.deploys.versions import VERSIONS_KEY, read_versions
+from replog.apply.deploys.versions import VERSIONS_KEY, Versions, read_versions
 from replog.apply.execution.state_access import Reader
 from replog.apply.metadata import flush
 from replog.apply.offline_replay import UNFLUSHED_KEYS_MAX
@@ -61,10 +61,13 @@ def invariant_names(machine: StateMachine, wanted: str) -> list[str]:
             "mark a method with @replog.invariant" if isinstance(machine, Service) else "override its violations method"
         )
         raise ConfigError(f"{type(machine).__name__} has no invariant; {how}. A subclass in a new file can do that.")
-    if wanted and wanted not in names:
-        known = closest(wanted, names) or f"; it has {', '.join(dict.fromkeys(names))}."
+    names = list(dict.fromkeys(names))
+    if not wanted:
+        return names
+    if wanted not in names:
+        known = closest(wanted, names) or f"; it has {', '.join(names)}."
         raise ConfigError(f"{type(machine).__name__} has no invariant {wanted:.100}{known}")
-    return [wanted] if wanted else list(dict.fromkeys(names))
+    return [wanted]
 
 
 class Bisection:
@@ -75,8 +78,8 @@ class Bisection:
         self._store = store
         self._journal = journal
         self._position = len(journal)
-        self._unflushed_bytes = 0
         """The number of steps that the state includes."""
+        self._unflushed_bytes = 0
 
     def check_end(self, names: list[str], bad: Slot) -> dict[str, list[str]]:
         """Return the violations after ``bad`` of each invariant that the version in force there has.
@@ -107,9 +110,13 @@ class Bisection:
         at_start = {name: self._check(name, low) for name in failing}
         name = next((name for name in failing if not at_start[name]), "")
         if not name:
-            place = f"after slot {good:,}" if good else "on the empty state"
             violation = (at_start[failing[0]] or [""])[0]
-            advice = "Use an older backup" if good else "Make it accept the empty state"
+            if good:
+                place = f"after slot {good:,}"
+                advice = "Use an older backup"
+            else:
+                place = "on the empty state"
+                advice = "Make it accept the empty state"
             raise Refused(
                 f"the invariant already fails {place}, where the search begins: {violation}. {advice}, "
                 "or name a slot after which it holds with --good."
@@ -148,16 +155,21 @@ class Bisection:
         return found
 
     def _move(self, position: int) -> None:
+        """Redo or undo steps until the state includes exactly the first ``position`` of them."""
+        for number in range(self._position, position):
+            step = self._journal[number]
+            self._write({key: after for key, _, after in step.changes}, step.versions_after)
+        for number in reversed(range(position, self._position)):
+            step = self._journal[number]
+            self._write({key: before for key, before, _ in step.changes}, step.versions_before)
+        self._position = position
+
+    def _write(self, changes: dict[bytes, bytes | None], versions: Versions | None) -> None:
         store = self._store
-        while self._position != position:
-            is_forward = self._position < position
-            step = self._journal[self._position if is_forward else self._position - 1]
-            changes = {key: after if is_forward else before for key, before, after in step.changes}
-            store.write(changes)
-            self._unflushed_bytes += size_of(changes)
-            if step.versions is not None:
-                store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(step.versions[is_forward]))
-            self._position += 1 if is_forward else -1
-            if (keys := store.unflushed_keys) >= UNFLUSHED_KEYS_MAX or self._unflushed_bytes >= buffer_bytes_max(keys):
-                flush(store, store.durable_through)
-                self._unflushed_bytes = 0
+        store.write(changes)
+        self._unflushed_bytes += size_of(changes)
+        if versions is not None:
+            store.put_record(VERSIONS_KEY, msgspec.msgpack.encode(versions))
+        if (keys := store.unflushed_keys) >= UNFLUSHED_KEYS_MAX or self._unflushed_bytes >= buffer_bytes_max(keys):
+            flush(store, store.durable_through)
+            self._unflushed_bytes = 0

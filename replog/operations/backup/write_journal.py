@@ -41,13 +41,14 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     Attributes:
         changes: Each written key with its value before and after. None means that the key does not exist.
-        versions: The versions before and after an activation.
+        versions_before, versions_after: The versions in force, if the step is an activation.
     """
 
     kind: Kind
     command: Command
     changes: list[tuple[bytes, bytes | None, bytes | None]]
-    versions: tuple[Versions, Versions] | None = None
+    versions_before: Versions | None = None
+    versions_after: Versions | None = None
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -125,7 +126,7 @@ class _Recorder:
         after = self._applier.applied_versions
         if after is not before and self._key is None:
             command = Command(b"", slot, 0, 0, self._applier.log_time_ms, after.machine)
-            self._journal.append(Step("activation", command, [], (before, after)))
+            self._journal.append(Step("activation", command, [], before, after))
             self._versions = after
 
 

@@ -30,7 +30,7 @@ MUTANTS = (
     _mutant(
         "bisect checks earlier states with the newest version in force",
         "operations/backup/bisection.py",
-        "if step.versions is not None:",
+        "if versions is not None:",
         "if False:",
     ),
     _mutant(

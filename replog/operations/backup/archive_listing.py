@@ -62,7 +62,8 @@ class ArchiveListing:
         ends = (segment.facts for segment in self.segments if segment.link not in continued)
         waiting = sorted(ends, key=lambda facts: -facts.last_slot)
         ended: list[SegmentFacts] = []  # a hole begins where a chain ends
-        for facts in (segment.facts for segment in self.segments):
+        for segment in self.segments:
+            facts = segment.facts
             while waiting and waiting[-1].last_slot < facts.first_slot:
                 ended.append(waiting.pop())
             is_orphan = facts.previous and facts.previous not in self._by_link and facts.first_slot - 1 not in explained
@@ -117,8 +118,8 @@ def list_oldest(folder: Path, through: int) -> ArchiveListing:
     The holes of the result mean nothing. Raises ``OSError`` only if the directory cannot be listed.
     """
     firsts = {first for name, first, _ in _names(folder) if _NAME.fullmatch(name)}
-    names = [name for name, first, last in _names(folder) if first <= through or last + 1 not in firsts]
-    return _read_headers(folder, (name for name in names if name != PARTIAL_NAME))  # the archiver may be running
+    names = {name for name, first, last in _names(folder) if first <= through or last + 1 not in firsts}
+    return _read_headers(folder, names - {PARTIAL_NAME})  # the archiver may be running
 
 
 def random_slot(folder: Path) -> int:
@@ -167,8 +168,10 @@ def find_ignored(folder: Path, cluster_id: str, after: int) -> Path | None:
 
     Such a file was renamed, compressed or moved into a subdirectory. Raises ``OSError``.
     """
-    others = (folder / name for name in entries_of(folder) if not _NAME.fullmatch(name))
-    for other in others:
+    for name in entries_of(folder):
+        if _NAME.fullmatch(name):
+            continue
+        other = folder / name
         for path in descendants(other) if is_dir(other) else [other]:
             if _last_slot_in(path, folder, cluster_id) > after:
                 return path

@@ -85,7 +85,8 @@ class ArchiveResolver:
 
     def resolve(self, through: Slot | None = None, until_ms: int | None = None) -> Route:
         """Return the route up to either limit, or as far as it leads."""
-        self._through, self._until_ms = (math.inf if limit is None else limit for limit in (through, until_ms))
+        self._through = math.inf if through is None else through
+        self._until_ms = math.inf if until_ms is None else until_ms
         route = self._route
         self._compare_with(None)
         route.is_anchored = any(self._is_same_log.values())
@@ -93,11 +94,13 @@ class ArchiveResolver:
         if self._is_done:
             ends = route.segments[-1:] or self._current  # a route to the state's own slot takes no segment
             route.latest_ms = max((self._latest_ms[segment.link] for segment in ends), default=0)
-        if not (self._is_done or route.obstacle):
+        elif not route.obstacle:
             route.obstacle = self._explain_end(self._judge_rest())
         self._inherit(*self._segments)
-        flaws = (str(flaw.error) for flaw in (*self._listing.flaws, *self._damaged.values()))
-        route.warnings += [*(text for text in flaws if text != str(route.obstacle)), *self._listing.misnamed]
+        for flaw in (*self._listing.flaws, *self._damaged.values()):
+            if str(flaw.error) != str(route.obstacle):
+                route.warnings.append(str(flaw.error))
+        route.warnings += self._listing.misnamed
         for other in sorted({segment.facts.cluster_id for segment in self._listing.segments} - {self._cluster_id}):
             route.warnings.append(f"the segments of cluster {other} are ignored; they need a backup of that cluster.")
         return route
@@ -205,10 +208,9 @@ class ArchiveResolver:
     def _keep_continuing_segments(self) -> None:
         """Forget the current segments that end with the route or are of another log, and their cached values."""
         route = self._route
-        self._ignore_earlier(one for one in self._current if one.facts.last_slot > route.last_slot)
-        self._current = [
-            one for one in self._current if one.facts.last_slot > route.last_slot and self._verdict(one) is not False
-        ]
+        continuing = [one for one in self._current if one.facts.last_slot > route.last_slot]
+        self._ignore_earlier(continuing)
+        self._current = [one for one in continuing if self._verdict(one) is not False]
         self._values = {one: self._values[one] for one in self._current if one in self._values}
 
     def _compare_log_time(self, segment: Segment) -> None:
@@ -219,9 +221,11 @@ class ArchiveResolver:
             time_ms = self._end_ms[segment.link]
         elif segment.facts.last_slot > route.last_slot and self._is_intact(segment):
             time_ms = _log_time(self._read(segment), route.last_slot, self._end_ms.get(segment.facts.previous, 0))
-        if time_ms and time_ms == route.time_ms:
+        if not (time_ms and route.time_ms):  # no evidence
+            return
+        if time_ms == route.time_ms:
             self._is_same_log[segment.link] = True
-        elif time_ms and route.time_ms:
+        else:
             self._ignore(segment)
 
     def _compare_values(self, segment: Segment, taken: Segment, after: Slot) -> Slot | None:
@@ -267,9 +271,9 @@ class ArchiveResolver:
             return min(flaws, key=lambda flaw: flaw.first_slot).error
         if not (route.segments or any(segment.facts.last_slot == end for segment in usable)):
             return self._explain_start(later)
-        if later and later[0].facts.previous:
-            return listing.hole(end, later[0].facts.first_slot).error
         if later:
+            if later[0].facts.previous:
+                return listing.hole(end, later[0].facts.first_slot).error
             route.gap = self._describe_gap(later[0])
             if self._until_ms < math.inf and self._begins_by(later, self._until_ms):
                 return Refused(f"cannot restore to the requested time: {route.gap}.")
@@ -308,10 +312,11 @@ class ArchiveResolver:
                 "same name. Use the archive of the cluster that was backed up."
             )
         advice = "use another directory"
-        if later and older and later[0].facts.previous:
-            return self._listing.hole(max(older), later[0].facts.first_slot).error
         if later:
-            advice += f", or a backup from slot {later[0].facts.first_slot - 1:,} or later"
+            following = later[0].facts
+            if older and following.previous:
+                return self._listing.hole(max(older), following.first_slot).error
+            advice += f", or a backup from slot {following.first_slot - 1:,} or later"
             advice += ". To restore only the backup's own state, omit --archive"
         elif older:
             advice = f"it ends at slot {max(older):,}. If it is the right archive, the backup has more: omit --archive"
@@ -327,9 +332,11 @@ class ArchiveResolver:
 
     def _begins_by(self, segments: list[Segment], time_ms: float) -> bool:
         """Return whether the first timestamp in ``segments`` is known to be at most ``time_ms``."""
-        for segment in (one for one in segments if one.facts.time_ms):
-            values = self._read(segment).values() if self._is_intact(segment) else ()
-            return next(filter(None, map(stamp_of, values)), segment.facts.time_ms) <= time_ms
+        for segment in segments:
+            if segment.facts.time_ms:
+                values = self._read(segment).values() if self._is_intact(segment) else ()
+                stamps_ms = filter(None, map(stamp_of, values))
+                return next(stamps_ms, segment.facts.time_ms) <= time_ms
         return False
 
     def _verdict(self, segment: Segment) -> bool | None:
@@ -385,6 +392,7 @@ def check_archive(listing: ArchiveListing) -> tuple[list[str], list[str]]:
     problems += [damage for one in listing.segments if (damage := damage_of(one)) and exists(one.path)]  # or pruned
     for cluster_id, first in {one.facts.cluster_id: one.facts.first_slot for one in listing.segments[::-1]}.items():
         route = ArchiveResolver(listing, cluster_id, Slot(first - 1), 0).sweep()
-        problems += [str(route.obstacle)] if route.obstacle else []
+        if route.obstacle:
+            problems.append(str(route.obstacle))
         warnings += route.warnings
     return problems, warnings

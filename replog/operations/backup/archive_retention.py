@@ -224,17 +224,23 @@ def _describe_unread(listing: ArchiveListing, through: int) -> list[str]:
     """Return the warnings for an empty archive, and for unreadable segments that end before slot ``through``."""
     if not (listing.segments or listing.unreadable):
         return [f"{listing.folder} has no segments; is it the directory that `replog archive` writes to?"]
-    errors = [flaw.error for flaw in listing.unreadable if flaw.last_slot < through]
-    denied = [error.filename for error in errors if isinstance(error, PermissionError)]
-    return [
-        f"permission denied for {len(denied):,} of the segments, such as {path}. They and the rest of their chains do "
-        "not expire. Run prune as the archiver's user."
-        for path in denied[:1]
-    ] + [
-        f"{str(error).removesuffix('.')}. It and the rest of its chain never expire; repair or delete it."
-        for error in errors
-        if not isinstance(error, PermissionError)
-    ]
+    warnings = []
+    denied_paths = []
+    for flaw in listing.unreadable:
+        if flaw.last_slot >= through:
+            continue
+        if isinstance(flaw.error, PermissionError):
+            denied_paths.append(flaw.error.filename)
+        else:
+            problem = str(flaw.error).removesuffix(".")
+            warnings.append(f"{problem}. It and the rest of its chain never expire; repair or delete it.")
+    if denied_paths:
+        warnings.insert(
+            0,
+            f"permission denied for {len(denied_paths):,} of the segments, such as {denied_paths[0]}. They and the "
+            "rest of their chains do not expire. Run prune as the archiver's user.",
+        )
+    return warnings
 
 
 def _describe_lasting(holders: list[StoredBackup], backups: Sequence[StoredBackup], *, has_window: bool) -> list[str]:

@@ -219,7 +219,7 @@ class Archiver:
         """Write and ship what is left, without waiting for long. The next run repeats whatever fails."""
         try:
             async with self._is_writing:
-                while not self._is_broken and (self._unwritten or self._take_open()):
+                while not self._is_broken and self._take_open():
                     self._note_written(self._write_segment())
                 with trio.move_on_after(_IDLE_CHECK_S), suppress(ReplogError):
                     await self._mark_if_idle()
@@ -238,8 +238,12 @@ class Archiver:
         if self._is_broken or not self._is_same_log:
             return
         statuses = await ask_own_statuses(self._members, self._cluster_id, timeout_s=_IDLE_CHECK_S / 2)
-        at_end = [status for status in statuses.values() if status.applied_through == self._through]
-        leader = next((status for status in at_end if status.role == "leader"), None)
+        leaders_at_end = (
+            status
+            for status in statuses.values()
+            if status.role == "leader" and status.applied_through == self._through
+        )
+        leader = next(leaders_at_end, None)
         if leader is not None and await ask_leader_slot(statuses, None) == self._through:
             mark = IdleMark(self._cluster_id, self._through, leader.log_time_ms, leader.log_time_now_ms)
             write_idle_mark(self._folder, mark)
@@ -312,15 +316,16 @@ class Archiver:
             position = None
             with suppress(ConfigError):  # TLS certificates may be half copied right now
                 position = await ask_position(through, self._members, self._cluster_id)
-            if position is not None and position < through:
-                raise self._other_log(
-                    f"the running cluster has not reached slot {through:,}, which is already archived"
-                )
-            if position is not None and not self._unwritten and standstill.is_new(through, position):
-                self._on_trouble(
-                    f"received nothing after slot {through:,} for {_COMPARE_AGAIN_S:.0f} s, although the cluster is at "
-                    f"slot {position:,}; run `replog status` to check the connections between the nodes"
-                )
+            if position is not None:
+                if position < through:
+                    raise self._other_log(
+                        f"the running cluster has not reached slot {through:,}, which is already archived"
+                    )
+                if not self._unwritten and standstill.is_new(through, position):
+                    self._on_trouble(
+                        f"received nothing after slot {through:,} for {_COMPARE_AGAIN_S:.0f} s, although the cluster "
+                        f"is at slot {position:,}; run `replog status` to check the connections between the nodes"
+                    )
             if not self._shipped_through or trio.current_time() >= reported_at_s + _REPORT_AGAIN_S:
                 reported_at_s = trio.current_time()
                 await self._report_progress()
@@ -351,10 +356,12 @@ class Archiver:
 
         listing = await self._list_at_startup()
         segments = sorted(listing.segments, key=lambda segment: (segment.facts.last_slot, -segment.facts.first_slot))
-        last_segment = segments[-1] if segments else None
-        self._refuse_other_cluster(last_segment)
-        chain = listing.chain_to(last_segment)
-        archived_through = chain[-1].facts.last_slot if chain else 0
+        chain = []
+        archived_through = 0
+        if segments:
+            self._refuse_other_cluster(segments[-1])
+            chain = listing.chain_to(segments[-1])
+            archived_through = segments[-1].facts.last_slot
         for flaw in listing.flaws:
             if not begins_anew and flaw.last_slot > archived_through:
                 raise _stopping(flaw.error)
@@ -415,9 +422,9 @@ class Archiver:
             values = await self._retrying(partial(end_of, chain), is_starting=True)
             self._slots_to_compare = {slot: value for slot, value in values.items() if slot >= first_in_log}
 
-    def _refuse_other_cluster(self, last_segment: Segment | None) -> None:
+    def _refuse_other_cluster(self, last_segment: Segment) -> None:
         """Raise ``Refused`` if the archive ends with a segment of another cluster."""
-        if last_segment is not None and last_segment.facts.cluster_id != self._cluster_id:
+        if last_segment.facts.cluster_id != self._cluster_id:
             raise Refused(
                 f"{self._folder} is the archive of cluster {last_segment.facts.cluster_id}, not of "
                 f"{self._cluster_id}; use another directory. A restored cluster needs its own archive."
@@ -521,21 +528,22 @@ class Archiver:
             found = await ask_own_statuses(self._members, self._cluster_id, timeout_s=_LAST_DIGEST_S)
             own = {status.node: status for status in found.values()}.values()
             for status in own:
-                same = [
-                    one for one in own if (one.applied_through, one.digest) == (status.applied_through, status.digest)
-                ]
-                agreeing_voters = sum(one.node in status.voters for one in same)
+                state = status.applied_through, status.digest
+                agreeing = {one.node for one in own if (one.applied_through, one.digest) == state}
+                agreeing_voters = len(agreeing.intersection(status.voters))
                 if 2 * agreeing_voters > len(status.voters) and status.role != "witness":
                     self._last_digest = {Slot(status.applied_through): status.digest}
 
     async def _close(self) -> None:
         """Write the collected slots to the archive as a segment file, and retry for as long as the disk fails."""
         async with self._is_writing:
-            if self._unwritten or self._take_open():
+            if self._take_open():
                 self._note_written(await self._retrying(self._write_segment))
 
     def _take_open(self) -> bool:
-        """Stop adding slots to the current segment and queue it for writing. Return whether it has any slots."""
+        """Queue the open segment for writing, unless an earlier one still waits. Return whether any slots wait."""
+        if self._unwritten:
+            return True
         self._unwritten = self._open
         self._open = []
         self._open_bytes = 0
@@ -641,10 +649,11 @@ class Archiver:
         path = str(segment.path)
         options = self._options
         words = [word.replace("{}", path) for word in self._shipping_command]
-        timeout_s = options.command_timeout_s or max(
-            COMMAND_TIMEOUT_S_MIN, _COMMAND_TIMEOUT_SEGMENTS * options.segment_s
-        )
-        timeout_s_max = options.command_timeout_s or _TIMEOUT_GROWTH_MAX * timeout_s
+        if options.command_timeout_s:
+            timeout_s = timeout_s_max = options.command_timeout_s
+        else:
+            timeout_s = max(COMMAND_TIMEOUT_S_MIN, _COMMAND_TIMEOUT_SEGMENTS * options.segment_s)
+            timeout_s_max = _TIMEOUT_GROWTH_MAX * timeout_s
         while not (damage := await self._retrying(partial(damage_of, segment))):
             if not (failure := await run_shipping_command(words, timeout_s)):
                 return True

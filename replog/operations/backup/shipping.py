@@ -48,13 +48,14 @@ async def run_shipping_command(words: Sequence[str], timeout_s: float) -> Failur
             if code is None:
                 await _end_group(process)
         nursery.cancel_scope.deadline = trio.current_time() + _DRAIN_S
-    if code == 0:
-        return None
+    match code:
+        case 0:
+            return None
+        case None:
+            how = f"did not finish within {timeout_s:g} s and was killed"
+        case _:
+            how = f"exited with code {code}" if code > 0 else f"was killed by signal {-code}"
     output = tail.decode(errors="replace").strip()
-    if code is None:
-        how = f"did not finish within {timeout_s:g} s and was killed"
-    else:
-        how = f"exited with code {code}" if code > 0 else f"was killed by signal {-code}"
     return Failure(f"{how}: {output}" if output else how, is_timeout=code is None)
 
 

@@ -30,7 +30,8 @@ async def with_cluster_log(source: ReplaySource, endpoints: Sequence[str], folde
         OSError: ``folder`` cannot be written.
     """
     address, node = _newest(await ask_cluster(endpoints))
-    if source.cluster_id not in ("", node.cluster_id) or "" != source.genesis != node.genesis != "":
+    known_geneses = {source.genesis, node.genesis} - {""}
+    if source.cluster_id not in ("", node.cluster_id) or len(known_geneses) > 1:
         raise Refused(
             f"the cluster at {address} is not the one that was backed up or archived: it is another cluster, or was "
             "restored or recreated since. Use a backup of this cluster."

@@ -287,7 +287,9 @@ async def _first_ready(
     candidates: Sequence[tuple[str, NodeStatus]], acknowledged: int, tls: TlsChoice
 ) -> tuple[str, NodeStatus]:
     """Return the first candidate that applies slot ``acknowledged`` within ``READY_S``, or else the first candidate."""
-    for address, status in candidates if len(candidates) > 1 else ():
+    if len(candidates) == 1:
+        return candidates[0]
+    for address, status in candidates:
         applied_through = status.applied_through
         with anyio.move_on_after(READY_S):
             while applied_through < acknowledged:

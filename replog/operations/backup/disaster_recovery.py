@@ -371,9 +371,10 @@ def _check_same_log(backup: BackupFile, found: Survey) -> None:
     """Raise ``Refused`` unless the backup is known to be from the same log as the surviving directories."""
     genesis = next((one.genesis for one in found.remnants if one.genesis), b"")
     answers = {genesis.hex() == backup.facts.genesis if genesis and backup.facts.genesis else None}
-    for remnant in (one for one in found.remnants if one.has_log):
-        with open_pinned_log(remnant.path / LOG_FOLDER) as log:
-            answers.add(is_same_log(backup.facts, log, genesis))
+    for remnant in found.remnants:
+        if remnant.has_log:
+            with open_pinned_log(remnant.path / LOG_FOLDER) as log:
+                answers.add(is_same_log(backup.facts, log, genesis))
     if False in answers or found.remnants[0].identity.cluster.hex() != backup.facts.cluster_id:
         raise Refused(
             f"{backup.path} is from another cluster than these directories, possibly one with the same name; use a "

@@ -44,8 +44,8 @@ def install_backup(path: Path, directory: Path, *, progress: Progress = lambda _
         opened = open_directory(directory)
         try:
             identity = read_identity(directory)
-            if identity is None or identity.cluster.hex() != backup.facts.cluster_id:
-                owner = identity.cluster.hex() if identity else "an unknown cluster"
+            owner = identity.cluster.hex() if identity else "an unknown cluster"
+            if owner != backup.facts.cluster_id:
                 raise Refused(
                     f"{path} is a backup of cluster {backup.facts.cluster_id}, but {directory} belongs to {owner}; "
                     "use a backup of the node's own cluster."

@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 import attrs
 
 from replog.apply.applier import Applier
+from replog.apply.deploys.compatibility_parameters import SESSION_LABELS
 from replog.apply.deploys.logged_code import read_logged_code
 from replog.apply.metadata import Meta, begin_new_timeline, read_meta
 from replog.apply.offline_replay import Diverged, Replay, Replayed
@@ -39,7 +40,6 @@ from .idle_mark import idle_until_ms
 from .segment_file import Segment, read_segment, slots_after
 from .unfinished_restore import advising_on_progress, find_progress, save_progress
 
-_SESSIONS = "[sessions] "
 _PROGRESS_INTERVAL_SLOTS = 1_000
 _CLOCK_MARGIN_MS = 5_000
 """How far the cluster's clocks may be ahead of this machine's before a log time counts as in the future."""
@@ -207,13 +207,13 @@ def _replay_archive(
             if joins and replay_error is None:
                 later_error = _replay_to_digest(running, slots_after(whole.segments, reached), joins[-1])
         verified = max(running.began_after, running.compared_through)
-        if replay_error is not None and running.has_verified_code:
-            # Compare again, because nondeterministic code may have matched only once.
-            with replaying({verified: running.compared_digest.hex()}) as (again, store):
-                again.run(slots(), verified)
-                save_progress(store, origin, directory)
         unconfirmed = [join for join in joins if verified <= join]
         if replay_error is not None:
+            if running.has_verified_code:
+                # Compare again, because nondeterministic code may have matched only once.
+                with replaying({verified: running.compared_digest.hex()}) as (again, store):
+                    again.run(slots(), verified)
+                    save_progress(store, origin, directory)
             _raise_replay_error(replay_error, route, unconfirmed, reached)
         if unconfirmed:
             _refuse_chains(route, unconfirmed, later_error)
@@ -391,8 +391,10 @@ def is_in_future(time_ms: int) -> bool:
 
 def _last_slot_by(route: Route, after: Slot, time_ms: int | None) -> Slot:
     """Return the slot at which a replay of ``route`` to the log time ``time_ms`` ends. It starts after ``after``."""
-    if time_ms is not None:
-        for segment in (one for one in route.segments if one.facts.time_ms > time_ms):
+    if time_ms is None:
+        return route.last_slot
+    for segment in route.segments:
+        if segment.facts.time_ms > time_ms:
             first_later = next(slot for slot, value in read_segment(segment) if stamp_of(value) > time_ms)
             return Slot(max(after, first_later - 1))
     return route.last_slot
@@ -429,9 +431,8 @@ def _check_same_log(chain: Sequence[Segment], facts: BackupFacts, archive: Path)
 
 def session_options(terms: dict[str, str]) -> SessionOptions:
     """Return the ``[sessions]`` settings recorded in a backup's compatibility parameters."""
-    recorded = {name.removeprefix(_SESSIONS): int(value) for name, value in terms.items() if name.startswith(_SESSIONS)}
-    known = {field.name for field in attrs.fields(SessionOptions)}
-    return SessionOptions(**{name: value for name, value in recorded.items() if name in known})
+    labels = zip(attrs.fields_dict(SessionOptions), SESSION_LABELS, strict=True)
+    return SessionOptions(**{name: int(terms[label]) for name, label in labels if label in terms})
 
 
 def check_backup(

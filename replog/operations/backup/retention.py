@@ -21,6 +21,7 @@ _SUFFIX: Final = ".backup"
 _UNFINISHED_OR_SEGMENT: Final = (".partial", ".segment")
 _PACKED: Final = (".gz", ".bz2", ".xz", ".zst", ".lz4", ".zip", ".7z", ".tar", ".tgz", ".age", ".gpg", ".enc")
 _NAME: Final = re.compile(r"(\d{8}T\d{6}Z)-slot-(\d+)\.backup")
+_KEEP_PART: Final = r"([0-9]{1,6})([hdwmy])"
 _TIME: Final = "%Y%m%dT%H%M%SZ"
 _PERIODS: Final[dict[str, Callable[[datetime], object]]] = {
     "h": lambda made: (made.date(), made.hour),
@@ -102,12 +103,16 @@ def list_renamed_backups(folder: Path) -> list[StoredBackup]:
 def _may_be_backup(path: Path) -> bool:
     """Return whether a file begins like a backup. If this user may not read it, its name and its size decide."""
     try:
-        if not is_file(path):  # opening a pipe would block
-            return False
-        with path.open("rb") as file:
-            return file.read(len(BACKUP_BEGINNING)) == BACKUP_BEGINNING
+        return _begins_like_backup(path)
     except PermissionError:  # only its owner may read a backup, so a copy that root made is unreadable
         return path.suffix not in _PACKED and path.stat().st_size >= PAGE_BYTES  # a checksum or a key is smaller
+
+
+def _begins_like_backup(path: Path) -> bool:
+    if not is_file(path):  # opening a pipe would block
+        return False
+    with path.open("rb") as file:
+        return file.read(len(BACKUP_BEGINNING)) == BACKUP_BEGINNING
 
 
 def newest_backup(backups: Sequence[StoredBackup]) -> StoredBackup:
@@ -131,12 +136,13 @@ def _read_backup(path: Path) -> StoredBackup:
 
 def _read_error(path: Path, error: Exception) -> str:
     """Return why a backup cannot be opened, or "" if the file is damaged or of another kind."""
-    if isinstance(error, OSError):
-        return "" if isinstance(error, IsADirectoryError) else error.strerror or str(error)
-    if isinstance(error, Refused) and is_file(path):
-        with path.open("rb") as file:
-            if file.read(len(BACKUP_BEGINNING)) == BACKUP_BEGINNING:
-                return "this release does not support its format"
+    match error:
+        case IsADirectoryError():
+            return ""
+        case OSError():
+            return error.strerror or str(error)
+        case Refused() if _begins_like_backup(path):
+            return "this release does not support its format"
     return ""
 
 
@@ -169,11 +175,11 @@ def parse_keep(text: str) -> dict[str, int]:
 
     The units ``h`` and ``y`` work too. Raises ``ConfigError`` if the text is malformed or would keep nothing.
     """
-    parts = re.findall(r"([0-9]{1,6})([hdwmy])", text)
+    parts = re.findall(_KEEP_PART, text)
     keep = {unit: int(count) for count, unit in parts}
-    understood = "".join(count + unit for count, unit in parts)
+    is_well_formed = re.fullmatch(f"(?:{_KEEP_PART})+", text) is not None
     has_repeated_unit = len(keep) < len(parts)
-    if understood != text or has_repeated_unit or not any(keep.values()):
+    if not is_well_formed or has_repeated_unit or not any(keep.values()):
         raise ConfigError(
             f"invalid retention policy {text!r:.100}; write it like 7d4w12m, for 7 days, 4 weeks and 12 months."
         )

@@ -79,13 +79,11 @@ class StateReader:
                 self._unread.clear()
                 try:
                     self._request_next(link)
-                    while True:
-                        piece = await self._next(link)
-                        if not piece.is_last:
-                            self._request_ahead(link, window, piece)
+                    while not (piece := await self._next(link)).is_last:
+                        self._request_ahead(link, window, piece)
                         yield piece
-                        if piece.is_last:
-                            return
+                    yield piece
+                    return
                 finally:
                     link.close()
             except _LINK_ERRORS as error:
@@ -94,9 +92,11 @@ class StateReader:
 
     def _raise_if_timed_out(self, problem: str) -> None:
         now_s = anyio.current_time()
-        if is_alive := now_s <= self._pong_at_s + self._timeout_s:
+        limit_s = self._timeout_s
+        if now_s <= self._pong_at_s + self._timeout_s:
+            limit_s = max(limit_s, NEWER_S)
             problem = f"the node answers, but has sent no data for {NEWER_S:.0f} s; its disk may be slow or full"
-        if now_s > self._received_at_s + max(self._timeout_s, NEWER_S if is_alive else 0):
+        if now_s > self._received_at_s + limit_s:
             raise Unavailable(f"the snapshot download from {self._address} has stalled: {problem}.")
 
     def _request_next(self, link: Link) -> None:
@@ -121,18 +121,17 @@ class StateReader:
         """Wait for the next chunk, or for the first chunk of a different snapshot."""
         while True:
             while self._unread:
-                message = self._unread.popleft()
-                if isinstance(message, RequestRefused):
-                    error = NotAllowed if message.code == NOT_ALLOWED else Refused
-                    raise error(f"{self._address} refused the snapshot download: {message.reason}")
-                if isinstance(message, Pong):
-                    self._pong_at_s = anyio.current_time()
-                if not isinstance(message, StatePiece):
-                    continue
-                if message.applied_through < self._at_least:
-                    await self._request_newer(link, message)
-                elif self._accept(message):
-                    return message
+                match message := self._unread.popleft():
+                    case RequestRefused():
+                        error = NotAllowed if message.code == NOT_ALLOWED else Refused
+                        raise error(f"{self._address} refused the snapshot download: {message.reason}")
+                    case Pong():
+                        self._pong_at_s = anyio.current_time()
+                    case StatePiece() if message.applied_through < self._at_least:
+                        await self._request_newer(link, message)
+                    case StatePiece():
+                        if self._accept(message):
+                            return message
             received_bytes = link.bytes_received
             with anyio.move_on_after(_ASK_AGAIN_S):
                 for _, payload in await link.receive():
@@ -158,10 +157,11 @@ class StateReader:
 
         Duplicates, which a repeated request produces, are ignored.
         """
-        is_other = piece.snapshot != self.snapshot
-        if is_other:
+        expected_position = self._position
+        if piece.snapshot != self.snapshot:
             self._asked.clear()
-        if piece.position != (0 if is_other else self._position):
+            expected_position = 0
+        if piece.position != expected_position:
             return False
         self.snapshot = piece.snapshot
         self._position = piece.position + len(piece.data)

@@ -236,8 +236,7 @@ def _inspect(path: Path, tell: ProgressCallback) -> SurvivingDirectory:
         membership = newest(_membership(log, identity), read_members(path / STATE_FOLDER))
         chosen_through = log.chosen_through
         last = log.last_slot() or BEFORE_LOG
-        records = [record for _, record in log.slots(chosen_through + 1, last + 1)]
-        accepted = tuple(record for record in records if isinstance(record, AcceptedSlot))
+        accepted = _intact_records(log, chosen_through + 1, last + 1)
         compacted_through = log.position().compacted_through
         log_mark = repr((log.position(), len(log.journal.groups), chosen_through, accepted))
         genesis = log.genesis() or read_recorded_genesis(path)
@@ -265,6 +264,11 @@ def _inspect(path: Path, tell: ProgressCallback) -> SurvivingDirectory:
 
 def _identity(path: Path) -> Identity | None:
     return read_identity(path) if exists(path / IDENTITY_FILE) else None
+
+
+def _intact_records(log: PinnedLog, first: int, below: int) -> tuple[AcceptedSlot, ...]:
+    """Return the records of a range of slots, without those that are missing or corrupt."""
+    return tuple(record for _, record in log.slots(first, below) if isinstance(record, AcceptedSlot))
 
 
 def _distrust(log: PinnedLog) -> str:
@@ -345,9 +349,8 @@ class _Logs:
         """Yield the value of ``slot`` and the directory, for each log that is committed through ``last``."""
         for remnant, log in zip(self._remnants, self._logs, strict=True):
             if last <= log.chosen_through:
-                for _, record in log.slots(slot, slot + 1):
-                    if isinstance(record, AcceptedSlot):
-                        yield record.value, remnant.path
+                for record in _intact_records(log, slot, slot + 1):
+                    yield record.value, remnant.path
 
     def _check_log_time(self) -> None:
         """Raise ``Refused`` if the timestamps show that the surviving logs are from different clusters.
@@ -399,7 +402,7 @@ def _log_time(log: PinnedLog) -> tuple[int, bool]:
     below = log.chosen_through + 1
     while below > 1 and len(stamps) < STAMPS_SLOTS:
         first = max(1, below - STAMPS_SLOTS)
-        values = [record.value for _, record in log.slots(first, below) if isinstance(record, AcceptedSlot)]
+        values = [record.value for record in _intact_records(log, first, below)]
         stamps += filter(None, map(stamp_of, values))
         if len(values) < below - first:
             return max(stamps, default=0), False

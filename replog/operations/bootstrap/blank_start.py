@@ -107,10 +107,11 @@ class BlankStart:
 
     def _addresses_to_ask(self, last_answers: Iterable[Answer]) -> list[str]:
         """Return the addresses to poll: the other founders, and the members that the previous poll revealed."""
-        running = [answer for answer in last_answers if isinstance(answer, Running)]
-        members = [member.address for answer in running for member in answer.membership.described]
-        known = dict.fromkeys([*self._placement.founders.values(), *members])
-        return [address for address in known if address not in ("", self._placement.address)]
+        addresses = list(self._placement.founders.values())
+        for answer in last_answers:
+            if isinstance(answer, Running):
+                addresses += [member.address for member in answer.membership.described]
+        return [address for address in dict.fromkeys(addresses) if address not in ("", self._placement.address)]
 
     def _reload_certificates(self) -> None:
         """Pick up renewed certificates, because a wait can outlast one. Unusable files leave the old ones in use."""

@@ -15,11 +15,10 @@ import anyio
 import attrs
 
 from replog.client import Client, Members
-from replog.client.members import LOST_TO_ANOTHER, members_of
+from replog.client.members import members_of
 from replog.errors import ChangeRefused, Refused
 from replog.paxos.ballot import NodeId, node_name, parse_node
 from replog.paxos.cluster_identity import Lineage
-from replog.paxos.effects import NoChangeCode as Code
 from replog.paxos.membership import Member, Membership
 from replog.storage.datadir.cluster_fingerprint_file import note_genesis
 from replog.storage.datadir.create import is_unused, undo_format
@@ -29,10 +28,7 @@ from replog.storage.datadir.rejoin import RejoiningDirectory
 from replog.support.file_status import is_file
 from replog.wire.status import NodeStatus
 
-from .membership_changes import check_vacant, seconds_left
-
-ATTEMPTS_MAX = 5
-"""The number of attempts when concurrent membership changes interfere."""
+from .membership_changes import ATTEMPTS_MAX, check_vacant, is_lost_race, seconds_left, without
 
 
 async def join_directory(
@@ -61,7 +57,7 @@ async def join_directory(
         try:
             members = await _added(client, identity, address, members, deadline_s, is_witness=is_witness)
         except Refused as refused:
-            if not _is_lost(refused) or not left:
+            if not is_lost_race(refused) or not left:
                 if is_new:
                     undo_format(directory)
                 raise
@@ -70,11 +66,6 @@ async def join_directory(
                 note_genesis(directory, bytes.fromhex(status.genesis))
             return identity, members
     raise AssertionError(ATTEMPTS_MAX)
-
-
-def _is_lost(refused: Refused) -> bool:
-    """Return whether the change was refused only because of a concurrent membership change."""
-    return isinstance(refused, ChangeRefused) and refused.code in (Code.OTHER_VERSION.value, LOST_TO_ANOTHER)
 
 
 def check_cluster(directory: Path, owner: Identity, status: NodeStatus) -> None:
@@ -138,7 +129,7 @@ async def _added(
     await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     if name in (*members.voters, *members.learners):
         known = members.incarnations.get(name, "")
-        if known and known != identity.incarnation.hex():
+        if known not in ("", identity.incarnation.hex()):
             raise Refused(
                 f"cannot join as {name}: that node id belongs to another data directory (directory id {known[:8]}); "
                 "join with an empty directory to get a new id."
@@ -184,7 +175,7 @@ async def _changed(
             timeout=seconds_left(deadline_s),
         )
     except ChangeRefused as refused:
-        if not _is_lost(refused):
+        if not is_lost_race(refused):
             raise
         members = await client.members(timeout=seconds_left(deadline_s))
         if members.incarnations.get(name) != incarnation:
@@ -243,7 +234,7 @@ async def rejoin_directory(
                 break
             except Refused as refused:
                 rejoining.withdraw()
-                if not _is_lost(refused) or not left:
+                if not is_lost_race(refused) or not left:
                     raise
         becoming = rejoining.becoming
         assert becoming is not None
@@ -281,7 +272,7 @@ def _can_leave(voter: str, members: Members) -> bool:
 
     More than half of the remaining voters must store the state, that is, must not be log-only witnesses (M10).
     """
-    others = [other for other in members.voters if other != voter]
+    others = without(members.voters, voter)
     return sum(other in members.witnesses for other in others) < len(others) / 2
 
 
@@ -317,8 +308,8 @@ async def _exchanged(
     await check_vacant(name, address, members, timeout_s=seconds_left(deadline_s))
     asked = attrs.evolve(
         members,
-        voters=tuple(voter for voter in members.voters if voter != was or not _can_leave(was, members)),
-        learners=(*(learner for learner in members.learners if learner != was), name),
+        voters=without(members.voters, was) if _can_leave(was, members) else members.voters,
+        learners=(*without(members.learners, was), name),
     )
     is_witness = is_witness or was in members.witnesses
     return await _changed(client, identity, address, asked, deadline_s, is_witness=is_witness)

@@ -83,6 +83,11 @@ def seconds_left(deadline_s: float) -> float:
     return max(0.0, deadline_s - anyio.current_time())
 
 
+def is_lost_race(refused: Refused) -> bool:
+    """Return whether a change was refused only because of a concurrent membership change."""
+    return isinstance(refused, ChangeRefused) and refused.code in (Code.OTHER_VERSION.value, LOST_TO_ANOTHER)
+
+
 async def submit_change(
     client: Client, plan: Planner, *, timeout_s: float, if_version: int | None = None, is_dry_run: bool = False
 ) -> PlannedChange:
@@ -117,7 +122,7 @@ async def submit_change(
                 timeout=min(1.0 if is_dry_run else math.inf, seconds_left(deadline_s)),
             )
         except ChangeRefused as refused:
-            if if_version or not left or refused.code not in (Code.OTHER_VERSION.value, LOST_TO_ANOTHER):
+            if if_version or not left or not is_lost_race(refused):
                 raise
             await anyio.sleep(_POLL_INTERVAL_S)
         except OutcomeUnknown:  # planning again could apply the change twice, or undo a later one
@@ -233,7 +238,7 @@ def adding(node: str, address: str, *, is_witness: bool = False, label: str = ""
                 "moves it."
             )
         learners = members.learners if name in members.voters else (*members.learners, name)
-        if label and (taken := _without(labelled(members, label), name)):
+        if label and (taken := without(labelled(members, label), name)):
             raise ConfigError(
                 f"cannot add {label}: the member {taken[0]} has that label already. Start the node with that label; "
                 "it joins without this command."
@@ -251,7 +256,7 @@ def promoting(*nodes: str) -> Planner:
     def plan(members: Members) -> MembershipPlan:
         for node in nodes:
             _check_member(members, node)
-        return MembershipPlan((*members.voters, *nodes), _without(members.learners, *nodes))
+        return MembershipPlan((*members.voters, *nodes), without(members.learners, *nodes))
 
     return plan
 
@@ -260,12 +265,12 @@ def removing(node: str) -> Planner:
     """Plan to remove a node permanently. If ``node`` is a label, remove every member that has it."""
 
     def plan(members: Members) -> MembershipPlan:
+        gone: tuple[str, ...] = (node,)
         if not is_label(node):
             check_known(members, node)
-        gone = labelled(members, node) if is_label(node) else (node,)
-        if not gone:
+        elif not (gone := labelled(members, node)):
             raise ConfigError(f"no member has the label {node}; `replog member list` shows whether it is already gone.")
-        return MembershipPlan(_without(members.voters, *gone), _without(members.learners, *gone), gone=gone)
+        return MembershipPlan(without(members.voters, *gone), without(members.learners, *gone), gone=gone)
 
     return plan
 
@@ -276,18 +281,19 @@ def replacing(node: str, by: str) -> Planner:
     def plan(members: Members) -> MembershipPlan:
         check_known(members, node)
         _check_member(members, by)
-        if node not in (*members.voters, *members.learners) and by not in members.voters:
+        if node in (*members.voters, *members.learners):
+            if by in (*members.voters, node):
+                raise ConfigError(
+                    f"{by} cannot replace {node}, because it is already a voter; name a learner, or only remove {node} "
+                    f"(`replog member remove {node}`)."
+                )
+        elif by not in members.voters:
             raise ConfigError(
                 f"{by} cannot replace {node}, which was already removed; `replog member promote {by}` adds it to the "
                 "voters."
             )
-        if node in (*members.voters, *members.learners) and (by in members.voters or by == node):
-            raise ConfigError(
-                f"{by} cannot replace {node}, because it is already a voter; name a learner, or only remove {node} "
-                f"(`replog member remove {node}`)."
-            )
-        voters = (*_without(members.voters, node), by)
-        return MembershipPlan(voters, _without(members.learners, node, by), gone=(node,))
+        voters = (*without(members.voters, node), by)
+        return MembershipPlan(voters, without(members.learners, node, by), gone=(node,))
 
     return plan
 
@@ -326,5 +332,6 @@ def check_known(members: Members, node: str) -> None:
         _check_member(members, node, advice="")
 
 
-def _without(names: Iterable[str], *gone: str) -> tuple[str, ...]:
+def without(names: Iterable[str], *gone: str) -> tuple[str, ...]:
+    """Return ``names`` in their order, without those in ``gone``."""
     return tuple(name for name in names if name not in gone)

@@ -188,10 +188,10 @@ class _Erasure:
     def _leader(self) -> tuple[str, NodeStatus] | None:
         """Return the leader's address and status, if exactly one member claims to lead and it has applied a slot."""
         leaders = [one for one in self._answering.values() if one[1].role == "leader"]
-        if len(leaders) != 1:
-            return None
-        address, status = leaders[0]
-        return (address, status) if status.applied_through else None
+        match leaders:
+            case [(address, status)] if status.applied_through:
+                return address, status
+        return None
 
     # --- the steps ---
 
@@ -215,8 +215,10 @@ class _Erasure:
         return _Wait([*self._absent(self._members), reason], steps)
 
     async def _find_highest_slot(self) -> _Wait:
-        if reasons := self._absent(self._members) or ([] if self._leader() else [_NO_LEADER]):
+        if reasons := self._absent(self._members):
             return _Wait(reasons)
+        if self._leader() is None:
+            return _Wait([_NO_LEADER])
         for address, status in self._answering.values():
             report = await ask_erasure_report(address, status, timeout_s=self._request_timeout_s)
             self._accepted_through = max(self._accepted_through, report.accepted_through)

@@ -10,7 +10,6 @@ import msgspec
 from replog.client.admin.requests import ask_status, reply_of
 from replog.errors import OutcomeUnknown, Unavailable
 from replog.net.rpc import ask
-from replog.net.tls.credentials import TlsChoice
 from replog.wire.client_messages import CompactRequest, Pong, Status, StatusRequest
 from replog.wire.erasure_messages import EraseRequest, ErasureReport
 from replog.wire.status import NodeStatus
@@ -42,7 +41,6 @@ async def compact_node(
     *,
     timeout_s: float,
     on_progress: Callable[[NodeStatus], None] = lambda _status: None,
-    tls: TlsChoice = None,
     erase_through: int = 0,
 ) -> CompactionResult:
     """Compact one node's log and then its state, and wait for both. A node that restarts meanwhile is asked again.
@@ -58,7 +56,7 @@ async def compact_node(
         OutcomeUnknown: The node made no progress for ``timeout_s``. It may still finish by itself. An erasure
             reports that as a problem instead.
     """
-    node = _Compactor(address, before, before, timeout_s, on_progress, tls, erase_through)
+    node = _Compactor(address, before, before, timeout_s, on_progress, erase_through)
     log_problem = await node.compact("log")  # first, because its copy is small and it frees space for the state's copy
     if node.is_stalled:
         return _result(before, node.status, [log_problem])
@@ -88,7 +86,6 @@ class _Compactor:
     status: NodeStatus
     timeout_s: float
     on_progress: Callable[[NodeStatus], None]
-    tls: TlsChoice
     erase_through: int
     is_stalled: bool = False
     other_files: Sequence[str] = ()
@@ -112,8 +109,10 @@ class _Compactor:
         while anyio.current_time() < deadline_s:
             last = self.status
             try:
-                is_asked = is_asked or await self._request(store)
-                self.status = await ask_status(self.address, timeout=self.timeout_s, tls=self.tls)
+                if not is_asked:
+                    await self._request(store)
+                    is_asked = True
+                self.status = await ask_status(self.address, timeout=self.timeout_s)
                 now = self.status.compaction
                 earlier = last.compaction
                 if store not in now.running:
@@ -137,34 +136,31 @@ class _Compactor:
             "running node continues by itself. Repeating the command is safe."
         )
 
-    async def _request(self, store: Store) -> bool:
+    async def _request(self, store: Store) -> None:
         request = (
             EraseRequest(1, store, self.erase_through) if self.erase_through else CompactRequest(1, store == "log")
         )
-        await request_compaction(self.address, self.first_status, request, timeout_s=self.timeout_s, tls=self.tls)
-        return True
+        await request_compaction(self.address, self.first_status, request, timeout_s=self.timeout_s)
 
     async def _is_erased(self, store: Store) -> bool:
         if not self.erase_through:
             return True
-        report = await ask_erasure_report(self.address, self.first_status, timeout_s=self.timeout_s, tls=self.tls)
+        report = await ask_erasure_report(self.address, self.first_status, timeout_s=self.timeout_s)
         self.other_files = report.other_files
         return report.erased_through[store] >= self.erase_through
 
 
 async def request_compaction(
-    address: str, node: NodeStatus, request: CompactRequest | EraseRequest, *, timeout_s: float, tls: TlsChoice = None
+    address: str, node: NodeStatus, request: CompactRequest | EraseRequest, *, timeout_s: float
 ) -> None:
     """Ask a node to begin a compaction or a step of an erasure. Raises ``NotAllowed`` or ``Unavailable``."""
     cluster = bytes.fromhex(node.cluster_id)
-    reply_of(await ask(address, request, Pong, timeout_s=timeout_s, tls=tls, cluster=cluster))
+    reply_of(await ask(address, request, Pong, timeout_s=timeout_s, cluster=cluster))
 
 
-async def ask_erasure_report(
-    address: str, node: NodeStatus, *, timeout_s: float, tls: TlsChoice = None
-) -> ErasureReport:
+async def ask_erasure_report(address: str, node: NodeStatus, *, timeout_s: float) -> ErasureReport:
     """Return how far the data directory of ``node`` is erased. Raises ``NotAllowed`` or ``Unavailable``."""
-    answer = await ask(address, StatusRequest(1, "erasure"), Status, timeout_s=timeout_s, tls=tls)
+    answer = await ask(address, StatusRequest(1, "erasure"), Status, timeout_s=timeout_s)
     try:
         report = msgspec.json.decode(reply_of(answer).report, type=ErasureReport)
     except msgspec.DecodeError as error:

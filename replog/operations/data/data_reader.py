@@ -7,6 +7,7 @@ plain state machine has no tables: there, a table's name is a key prefix, and ke
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import batched
 from typing import Any, Final, cast
 
 import attrs
@@ -201,8 +202,8 @@ class DataReader:
         if not await self.is_service():
             return [data_queries.TimerCall(None, "")] * len(payloads)
         calls = []
-        for at in range(0, len(payloads), _CALLS_PER_QUERY):
-            question = data_queries.AskTimerCalls(list(payloads[at : at + _CALLS_PER_QUERY]))
+        for batch in batched(payloads, _CALLS_PER_QUERY, strict=False):
+            question = data_queries.AskTimerCalls(list(batch))
             calls += await self.ask(question, list[data_queries.TimerCall], consistency="stale")
         return calls
 
@@ -239,8 +240,10 @@ class DataReader:
             await self.summary()  # another node may be answering now
             raise
         outcome = msgspec.json.decode(reply, type=cast("Any", data_queries.Outcome)[kind])
-        if problem := outcome.invalid or outcome.refused:
-            raise (ConfigError if outcome.invalid else Refused)(problem if problem.endswith("?") else f"{problem}.")
+        if outcome.invalid:
+            raise ConfigError(as_sentence(outcome.invalid))
+        if outcome.refused:
+            raise Refused(as_sentence(outcome.refused))
         return cast("T", outcome.result)
 
     async def _inspect[T](self, question: inspection.Question, kind: type[T]) -> T:
@@ -251,6 +254,11 @@ class DataReader:
         return await self._client.query(
             request, consistency=consistency or self._consistency, min_slot=min_slot, timeout=self._timeout_s
         )
+
+
+def as_sentence(problem: str) -> str:
+    """Add a full stop to a node's message, unless it ends with a question such as "did you mean ...?"."""
+    return problem if problem.endswith("?") else f"{problem}."
 
 
 def bytes_text(data: bytes) -> str:

@@ -20,7 +20,7 @@ from replog.service.tools.queries.gateway_queries import QUERY_PREFIX, Answer, E
 from replog.service.values import keys
 from replog.service.values.value_codecs import pack, unpack
 
-from .data_reader import DataReader, TableInfo
+from .data_reader import DataReader, TableInfo, as_sentence
 
 LOG_MARK: Final = ".trim_point"
 """The tools recognise a ``Log`` by an internal table whose name ends like this."""
@@ -88,7 +88,7 @@ async def _call(client: Client, **fields: object) -> Answer:
     answer: Answer = msgspec.msgpack.decode(await client.query(pack((f"{QUERY_PREFIX}call_as", fields))), type=Answer)
     if isinstance(answer, Refusal):
         message = re.sub(r"^values\[0\]", "value", answer.message)
-        raise ConfigError(message if message[-1] == "?" else f"{message}.")
+        raise ConfigError(as_sentence(message))
     return answer
 
 
@@ -131,7 +131,8 @@ class JsonLogReader:
             CommandFailed: The service's code cannot decode the next record.
             ConfigError: The service has no such log.
         """
-        limit, call = min(limit, READ_RECORDS_MAX), {"method": f"{self._name}.read", "kinds": ["query"], "version": 0}
+        limit = min(limit, READ_RECORDS_MAX)
+        call = {"method": f"{self._name}.read", "kinds": ["query"], "version": 0}
         try:
             body = json.dumps({"after": self._after, "limit": limit}).encode()
             answer = await without_shedding(_call(self._client, **call, body=body, is_cli=self._is_cli))

@@ -33,7 +33,14 @@ from replog.errors import (
     StorageFull,
     Unavailable,
 )
-from replog.service.tools.queries.import_check import AskImport, CheckedRecords, Columns, Content, DecimalMarks
+from replog.service.tools.queries.import_check import (
+    AskImport,
+    CheckedRecords,
+    CheckedRow,
+    Columns,
+    Content,
+    DecimalMarks,
+)
 
 from .data_reader import DataReader, TableInfo
 lazy from .import_spool import ImportSpool, PendingRow
@@ -95,17 +102,19 @@ class Findings:
 
     def add(self, line: int, text: str, column: int | None = None) -> None:
         """Record a message. ``column`` counts from 0."""
+        column_number = 0
         if column is not None:
+            column_number = column + 1
             if (line, column) in self._recent_cells:
                 return
             self._recent_cells.add((line, column))
         self.count += 1
-        finding = (line, 0 if column is None else column + 1, text)
+        finding = (line, column_number, text)
         bisect.insort(self._first, finding)
         del self._first[FINDINGS_KEPT_MAX:]
         advice = text.rpartition("; ")[2]
         if "pass --" in advice and len(self._with_options) < _ADVICE_KEPT_MAX:
-            self._with_options.setdefault((finding[1], advice), finding)
+            self._with_options.setdefault((column_number, advice), finding)
 
     def extend(self, other: Findings) -> None:
         """Add the messages that were held back until the end of the file."""
@@ -276,7 +285,6 @@ class TableImport:
 
     def _keep(self, lines: Sequence[int], answer: CheckedRecords) -> None:
         report = self.report
-        existing = self.options.existing
         bytes_max = self._bytes_left(self._batch([]))
         kept = []
         report.outside_prefix += answer.count - len(answer.rows) - len({one.at for one in answer.problems})
@@ -286,22 +294,30 @@ class TableImport:
         report.invalid.finish_lines(lines[answer.count - 1])
         for one in answer.rows:
             line = lines[one.at]
-            is_skipped = False
             if one.row is None:
                 report.unchanged += 1
             elif one.etag == ABSENT_ETAG:
                 report.new += 1
             else:
-                report.different, is_skipped = report.different + 1, existing == "skip"
-                if existing == "refuse":
-                    report.conflicts.add(line, "the table has another row with this key")
-                elif one.reset_fields and not is_skipped:
-                    names = ", ".join(one.reset_fields)
-                    report.conflicts.add(line, f"the file lacks {names}, which --overwrite would reset; add the values")
-            if one.row is not None and not is_skipped and _size(one.key, one.row) > bytes_max:
+                report.different += 1
+                one = self._resolve_conflict(line, one)
+            if one.row is not None and _size(one.key, one.row) > bytes_max:
                 self._refuse_size(line)
-            kept.append((line, msgspec.structs.replace(one, row=None, claims=[]) if is_skipped else one))
+            kept.append((line, one))
         self.spool.add(kept)
+
+    def _resolve_conflict(self, line: int, checked: CheckedRow) -> CheckedRow:
+        """Apply the operator's choice to a record whose key has another row. Return what the spool must keep."""
+        conflicts = self.report.conflicts
+        match self.options.existing:
+            case "skip":
+                return msgspec.structs.replace(checked, row=None, claims=[])
+            case "refuse":
+                conflicts.add(line, "the table has another row with this key")
+            case "overwrite" if checked.reset_fields:
+                names = ", ".join(checked.reset_fields)
+                conflicts.add(line, f"the file lacks {names}, which --overwrite would reset; add the values")
+        return checked
 
     def _compare_lines(self, columns: Columns | None) -> None:
         report = self.report
@@ -364,9 +380,12 @@ class TableImport:
                 failed.append(answer)
                 return
             rows = unwritten.popleft()
-            report.written, report.slot = report.written + len(rows), receipt.slot
-            report.next_line = unwritten[0][0].line if unwritten else rows[-1].line + 1
-            if not unwritten:
+            report.written += len(rows)
+            report.slot = receipt.slot
+            if unwritten:
+                report.next_line = unwritten[0][0].line
+            else:
+                report.next_line = rows[-1].line + 1
                 report.unknown_through = None
             progress(report.written)
 

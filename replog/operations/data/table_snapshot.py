@@ -118,5 +118,6 @@ async def _decoded(
         if len(rows) == 1:
             return await ask([(rows[0][0], None)], etag_of(rows[0][1]))
     middle = len(rows) // 2
-    halves = rows[:middle], rows[middle:]
-    return [row for half in halves for row in await _decoded(reader, info, half, consistency, slot)]
+    first_half = await _decoded(reader, info, rows[:middle], consistency, slot)
+    second_half = await _decoded(reader, info, rows[middle:], consistency, slot)
+    return first_half + second_half

@@ -55,14 +55,15 @@ class Checkpoints(Part):
 
     def of_kind(self, kind: str) -> Checkpoint | None:
         """Return the checkpoint if it has this kind. Raise ``Rejected`` if a store of this kind must not replace it."""
-        current = self.current()
-        if current is not None and current.kind not in ("", kind):
+        if (current := self.current()) is None:
+            return None
+        if current.kind not in ("", kind):
             raise Rejected(
                 f"the log's checkpoint has the kind {current.kind!r}, so a store with "
                 f"{f'the kind {kind!r}' if kind else 'no kind'} cannot replace it; pass that kind to replicate if it "
                 "is the same store, or call discard_checkpoint if the other store is gone"
             )
-        return current if current is not None and current.kind == kind else None
+        return current if current.kind == kind else None
 
     def is_held(self) -> bool:
         return any(one.is_hold for one in self._headers.values())
@@ -110,10 +111,10 @@ class Checkpoints(Part):
                 f"the uploaded checkpoint has {header.size:,} bytes and the checksum {header.checksum:08x}, but its "
                 f"snapshot has {size:,} bytes and {checksum:08x}; take another checkpoint"
             )
-        if current is not None and (current.position, current.id) > (header.position, header.id):
-            self.discard(upload)
-            return current
         if current is not None:
+            if (current.position, current.id) > (header.position, header.id):
+                self.discard(upload)
+                return current
             self.discard(current.id)
         self.cancel(self.discard, upload)
         self._headers[upload] = header = attrs.evolve(header, phase="current")

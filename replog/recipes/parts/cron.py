@@ -130,7 +130,9 @@ class Cron:
         after = EPOCH + local_s * SECOND
         for day in self._dates(after.date(), date.max):
             for hour in self._hours:
-                for minute in self._minutes if (day, hour) >= (after.date(), after.hour) else ():
+                if (day, hour) < (after.date(), after.hour):
+                    continue
+                for minute in self._minutes:
                     if (match := datetime.combine(day, time(hour, minute))) > after:
                         return (match - EPOCH) // SECOND
         raise OverflowError(f"the cron expression does not match again before the year {date.max.year + 1}")
@@ -139,9 +141,13 @@ class Cron:
         """Yield the matching dates from ``first`` to the end of the year of ``last``."""
         for year in range(first.year, last.year + 1):
             for month in self._months:
-                length = calendar.monthrange(year, month)[1] if (year, month) >= (first.year, first.month) else 0
-                days = (date(year, month, number) for number in range(1, length + 1))
-                yield from (day for day in days if day >= first and self._matches(day, length))
+                if (year, month) < (first.year, first.month):
+                    continue
+                _, length = calendar.monthrange(year, month)
+                for number in range(1, length + 1):
+                    day = date(year, month, number)
+                    if day >= first and self._matches(day, length):
+                        yield day
 
     def _matches(self, day: date, month_length: int) -> bool:
         is_day = day.day in self._days or (day.day == month_length and _LAST in self._days)

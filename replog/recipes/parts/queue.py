@@ -91,7 +91,7 @@ from replog.service.versions.round_trip_check import lossy_argument
 from .cluster_version_gate import added_in, not_finalized
 from .idle_workers import IdleWorkers
 from .isolation import retried, run_isolated
-from .scan_limit import SCAN_ROWS_MAX, DefaultLimit, first_rows
+from .scan_limit import DefaultLimit, check_limit, first_rows
 from .schedules import Schedules, check_priority
 from .value_part import ValuePart
 from .value_table import Undecodable, ValueTable
@@ -189,13 +189,14 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
             seconds_of(setting, duration)
         if time_limit is not None:
             seconds_of("time_limit", time_limit)
+            time_limit = min(time_limit, DURATION_MAX)
         if type(attempts_max) is not int or attempts_max < 1:
             raise ValueError(f"attempts_max must be an int of at least 1, not {attempts_max!r}")
         self._lease = min(lease, DURATION_MAX)
         self._attempts_max = attempts_max
         self._backoff = backoff
         self._backoff_max = min(backoff_max, DURATION_MAX)
-        self._time_limit = None if time_limit is None else min(time_limit, DURATION_MAX)
+        self._time_limit = time_limit
 
     @overload
     def on_done[F: Callable[..., object]](self, function: F, /) -> F: ...
@@ -273,12 +274,13 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         if key is not None and (existing := self._ids_by_key_hash.get(_hashed(key))) is not None:
             return existing
         job_id = self._last_id[None] = next_id(self._last_id.get(None, 0))
-        delay = min(delay, DURATION_MAX) if delay is not None and delay > timedelta(0) else None
-        until = None if delay is None else self.now + delay
-        since_ms = _time_ms() if has_cluster_version(JOB_READY_TIMES) and not delay else 0
-        state: JobState = "delayed" if delay else "ready"
-        place = (job_id, 0) if priority and not delay else None
-        job = Job(job_id, value, state, until=until, key=key, place=place, since_ms=since_ms, priority=priority)
+        if delay is not None and delay > timedelta(0):
+            until = self.now + min(delay, DURATION_MAX)
+            job = Job(job_id, value, "delayed", until=until, key=key, priority=priority)
+        else:
+            since_ms = _time_ms() if has_cluster_version(JOB_READY_TIMES) else 0
+            place = (job_id, 0) if priority else None
+            job = Job(job_id, value, "ready", key=key, place=place, since_ms=since_ms, priority=priority)
         self._store(None, job)
         if (size := len(self._stored(job_id))) > JOB_BYTES_MAX and has_cluster_version(JOB_SIZE_LIMIT):
             self._store(job, None)  # a calling command may catch the exception
@@ -416,16 +418,17 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
             Rejected: The job is dead, and its ``on_dead`` has run or a newer job with its key is unfinished.
         """
         allow_on_full_disk()
-        job = self._jobs.get(id)
-        if job is not None and job.failed_handler:
+        if (job := self._jobs.get(id)) is None:
+            return False
+        if job.failed_handler:
             return self._repeat_handler(job)
-        if job is not None and job.state == "dead":
+        if job.state == "dead":
             if job.is_handled:
                 raise Rejected(f"on_dead has already run for job {id}; discard it, and push a new job if you need one")
             if job.key is not None and (other := self._ids_by_key_hash.get(_hashed(job.key))) is not None:
                 raise Rejected(f"job {id} has the same key as job {other}, which is unfinished; discard one of them")
             self._change(job, "ready", failures=0, releases=0, taker="")
-        elif job is not None and job.state == "delayed" and has_cluster_version(JOB_ADMINISTRATION):
+        elif job.state == "delayed" and has_cluster_version(JOB_ADMINISTRATION):
             self._change(job, "ready")
         else:
             return False
@@ -463,8 +466,7 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
     @added_in(QUEUE_HANDLERS)
     def result_of(self, id: int) -> R | None:
         """Return the result of a job whose ``on_done`` has failed, or None for any other job."""
-        stored = self._unhandled_results.get(id)
-        plain = None if stored is None else unpack(stored)  # a handler that takes no result has got none
+        plain = unpack(self._unhandled_results.get(id, pack(None)))  # a handler that takes no result has got None too
         return None if plain is None else self._decode_result(plain)
 
     @query
@@ -505,15 +507,15 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         Raises:
             Rejected: More than 100 jobs match, and the call has no ``limit``.
         """
-        if not 0 <= limit <= SCAN_ROWS_MAX:
-            raise Rejected(f"limit must be from 0 to {SCAN_ROWS_MAX:,}, not {limit}")
+        check_limit(limit)
         start = (after or 0) + 1
-        if state is None:
-            rows = self._jobs.scan(start=start)
-        elif state == "ready":
-            rows = iter(heapq.merge(self._in_state(state, start), self._in_state(_MOVED_BACK, start)))
-        else:
-            rows = self._in_state(state, start)
+        match state:
+            case None:
+                rows = self._jobs.scan(start=start)
+            case "ready":
+                rows = iter(heapq.merge(self._in_state(state, start), self._in_state(_MOVED_BACK, start)))
+            case _:
+                rows = self._in_state(state, start)
         return [self._for_reply(job) for _, job in first_rows(rows, limit)]
 
     # --- the protocol of ``jobs`` ---
@@ -827,15 +829,15 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
 
     def _replog_check_handler(self, handler: Handler, name: str) -> None:
         """Raise ``TypeError`` if the handler called ``name`` has the wrong parameters."""
-        has_result = handler.event == "on_done" and self._replog_result_shape() is not NONE
-        if not (handler.accepts(1) or (has_result and handler.accepts(2))):
-            if has_result:
-                expected = "(self, job, result)"
-            elif handler.event == "on_done":
-                expected = "(self, job); to get a result, declare its type: Queue[Value, Result]"
-            else:
-                expected = "(self, job)"
-            raise TypeError(f"{name} must take {expected}")
+        if self._replog_takes_result(handler) or handler.accepts(1):
+            return
+        if handler.event != "on_done":
+            expected = "(self, job)"
+        elif self._replog_result_shape() is NONE:
+            expected = "(self, job); to get a result, declare its type: Queue[Value, Result]"
+        else:
+            expected = "(self, job, result)"
+        raise TypeError(f"{name} must take {expected}")
 
     def _replog_takes_result(self, handler: Handler) -> bool:
         return handler.event == "on_done" and self._replog_result_shape() is not NONE and handler.accepts(2)
@@ -1007,8 +1009,12 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         )
 
     def _undo_take(self, job: Job[T]) -> None:
-        failures = job.failures if job.state == "taken" else job.failures - 1
-        error = job.error if failures or job.state == "taken" else ""
+        error = job.error
+        failures = job.failures
+        if job.state != "taken":  # the expiry has counted as a failure
+            failures -= 1
+            if not failures:
+                error = ""
         # A worker of an earlier release withdraws a job that it cannot decode, and then takes it again. Moving the job
         # back keeps it from blocking the queue.
         moves_back = job.attempt > FREE_RELEASES and has_cluster_version(MOVED_BACK_JOBS)
@@ -1071,7 +1077,10 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
     ) -> None:
         changes = {"failures": job.failures + 1, "error": error, **changes}
         if may_retry and job.failures + 1 < self._attempts_max:
-            self._change(job, "delayed" if delay else "ready", self.now + delay if delay else None, **changes)
+            if delay:
+                self._change(job, "delayed", self.now + delay, **changes)
+            else:
+                self._change(job, "ready", **changes)
         elif job.key is None:
             self._end_dead(job, **changes)
         else:  # another job may get the key now, so ``withdraw`` must not revive this one
@@ -1104,9 +1113,10 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
         old code could still run it.
         """
         for _ in range(SET_ASIDE_MAX):
-            job = self._first_ready()
-            is_lossy = job is not None and self._replog_migrations and self._jobs.is_lossy(job.id)
-            if job is None or not (is_lossy or type(job.value) is Undecodable):
+            if (job := self._first_ready()) is None:
+                return None
+            is_lossy = self._replog_migrations and self._jobs.is_lossy(job.id)
+            if not (is_lossy or type(job.value) is Undecodable):
                 return job
             if is_lossy or current_frame("a queue").failed_conversion:
                 self._change(job, "delayed", self.now + timedelta(milliseconds=POSTPONED_MS), taker="")

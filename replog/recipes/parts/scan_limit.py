@@ -15,6 +15,12 @@ class DefaultLimit(int):
     """The default of a parameter ``limit``. Its class tells it from the same number that a caller has passed."""
 
 
+def check_limit(limit: int) -> None:
+    """Reject a scan whose limit is negative or too high."""
+    if not 0 <= limit <= SCAN_ROWS_MAX:
+        raise Rejected(f"limit must be from 0 to {SCAN_ROWS_MAX:,}, not {limit}")
+
+
 def first_rows[T](rows: Iterator[T], limit: int) -> list[T]:
     """Return the first ``limit`` rows. Raise ``Rejected`` if more follow a ``DefaultLimit``."""
     first = list(islice(rows, limit))

@@ -7,7 +7,7 @@ unchanged. Below cluster version 11, reading the row fails as in any table.
 
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Any
+from typing import Any, cast
 
 import attrs
 
@@ -16,7 +16,7 @@ from replog.service.context import Frame, current_frame, has_cluster_version
 from replog.service.tables.down_check import checks_writes, round_trip
 from replog.service.tables.table import Table
 from replog.service.values.codec_rules import Mode, in_mode, mode
-from replog.service.values.record_codecs import LOCAL_ERRORS
+from replog.service.values.record_codecs import LOCAL_ERRORS, Record
 from replog.service.values.value_codecs import Shape, pack, unpack
 
 
@@ -26,6 +26,11 @@ class Undecodable:
 
     plain: Any
     row_version: int
+
+
+def value_shape_of(table: Table[Any, Any]) -> Shape:
+    """Return the codec of the field ``value`` in the rows of a recipe's table."""
+    return next(field.shape for field in cast(Record, table._codec.row).fields if field.name == "value")
 
 
 class ValueTable[K, V](Table[K, V]):

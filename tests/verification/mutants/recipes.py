@@ -79,8 +79,9 @@ MUTANTS = (
     _mutant(
         "a withdrawal erases the failures of earlier attempts",
         QUEUE,
-        'failures = job.failures if job.state == "taken" else job.failures - 1',
-        "failures = 0",
+        'failures = job.failures\n        if job.state != "taken":  # the expiry has counted as a failure\n'
+        "            failures -= 1\n",
+        'failures = 0\n        if job.state != "taken":\n',
     ),
     _mutant(
         "a fence accepts any token of a held lock", LOCKS, "holder is None or holder.token != token", "holder is None"
@@ -89,9 +90,7 @@ MUTANTS = (
         "withdraw revives a job after on_dead", QUEUE, 'update(taker="", is_handled=True)', "update(is_handled=True)"
     ),
     _handler_mutant("requeue revives a job after on_dead", QUEUE, "if job.is_handled:", "if False:"),
-    _handler_mutant(
-        "requeue repeats a job whose handler failed", QUEUE, "is not None and job.failed_handler:", "is None and job:"
-    ),
+    _handler_mutant("requeue repeats a job whose handler failed", QUEUE, "if job.failed_handler:", "if False:"),
     _handler_mutant("a batch reaches a job that died later", QUEUE, "job._since_ms <= until_ms and ", ""),
     _handler_mutant("a failed handler keeps its writes", ISOLATION, "with savepoint():", "if True:"),
     _handler_mutant(

@@ -15,7 +15,7 @@ from replog.client.options import ClientOptions
 from replog.client.request_steps import run_steps_blocking
 from replog.client.watch import Watch, WatchBatch, WatchSource, slot_checked
 from replog.paxos.ballot import Slot
-from replog.recipes.clients.sandbox_activity import LOCK, Activity
+from replog.recipes.clients.sandbox_activity import LOCK, SandboxActivity
 from replog.wire.watch_messages import WatchChanges
 
 HISTORY_BYTES: Final = 64 * 2**20
@@ -28,7 +28,7 @@ class SandboxWatch[K, V](Watch[K, V]):
     def __init__(
         self,
         applier: Callable[[], Applier],
-        activity: Activity,
+        activity: SandboxActivity,
         source: WatchSource,
         after: str | None,
         query: Callable[..., Awaitable[bytes]],

@@ -1,4 +1,4 @@
-"""``Activity``: the threads and tasks that wait for a change in one sandbox, and what its workers are doing."""
+"""``SandboxActivity``: the threads and tasks that wait for a change in one sandbox, and what its workers are doing."""
 
 import math
 import queue
@@ -31,7 +31,7 @@ class Loop(NamedTuple):
     is_woken: Callable[[], bool] | None = None
 
 
-class Activity:
+class SandboxActivity:
     """The waiters and workers of one sandbox. Hold ``LOCK`` to change an attribute, and call ``notify`` afterwards.
 
     Attributes:
@@ -96,10 +96,13 @@ class Activity:
         """Return whether no worker can go on. A loop cannot if its thread has ended, or waits in another loop."""
         loops = list(self.loops.values())
         waiting = {loop.thread for loop in loops if loop.is_woken is not None}
-        return not self.blocks and not any(
-            loop.thread.is_alive() and loop.thread not in waiting if loop.is_woken is None else loop.is_woken()
-            for loop in loops
-        )
+
+        def can_go_on(loop: Loop) -> bool:
+            if loop.is_woken is not None:
+                return loop.is_woken()
+            return loop.thread.is_alive() and loop.thread not in waiting
+
+        return not self.blocks and not any(can_go_on(loop) for loop in loops)
 
     def _settle(self, changes: int) -> None:
         """If all workers are idle and nothing has changed, move the clock on or else end the workers' loops."""

@@ -76,8 +76,13 @@ class StoreHealth:
 
     def on_checkpoint(self, error: BaseException | None = None) -> None:
         """Note why a checkpoint has failed. Without an error, note that the log needs no further one."""
-        is_public = isinstance(error, ReplogError | OSError)  # the text of another exception may quote the store's data
-        self._checkpoint_failure = "" if error is None else (is_public and str(error)) or type(error).__name__
+        match error:
+            case None:
+                self._checkpoint_failure = ""
+            case ReplogError() | OSError() if str(error):
+                self._checkpoint_failure = str(error)
+            case _:  # the text of another exception may quote the store's data
+                self._checkpoint_failure = type(error).__name__
 
     @property
     def lag_s(self) -> float:

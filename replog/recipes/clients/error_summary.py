@@ -16,14 +16,17 @@ _LIBRARIES: Final = sys.stdlib_module_names | {"replog", "trio", "anyio"}
 
 def summarize(error: BaseException, depth: int = 0) -> str:
     """Return a text such as ``ConnectError: no route, caused by OSError: down; TimeoutError in send (a.py:7)``."""
-    members = list(leaves(error))[:GROUP_MEMBERS_MAX]
+    members = list(leaves(error))
     texts = []
-    for member in members:
+    for member in members[:GROUP_MEMBERS_MAX]:
+        text = _one(member)
         cause = member.__cause__ or (None if member.__suppress_context__ else member.__context__)
-        has_cause = isinstance(cause, Exception) and depth < CAUSES_MAX
-        text = _one(member)[: _MESSAGE_LENGTH_MAX if has_cause or len(members) > 1 else None]
-        texts.append(f"{text}, caused by {summarize(cause, depth + 1)}" if cause and has_cause else text)
-    omitted = sum(1 for _ in leaves(error)) - len(members)
+        if isinstance(cause, Exception) and depth < CAUSES_MAX:
+            text = f"{text[:_MESSAGE_LENGTH_MAX]}, caused by {summarize(cause, depth + 1)}"
+        elif len(members) > 1:
+            text = text[:_MESSAGE_LENGTH_MAX]
+        texts.append(text)
+    omitted = len(members) - len(texts)
     return "; ".join(dict.fromkeys(texts)) + (f"; and {omitted} more" if omitted else "")
 
 

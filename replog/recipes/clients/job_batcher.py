@@ -223,9 +223,18 @@ class JobBatcher:
         """Send the calls as one command, and set the ``outcome`` of each."""
         method = method_of(self._queue.finish_and_take)
         since = batch[0].result_since
-        asking = [one for one in batch if not one.finished]
-        finishing = [one for one in batch if one.finished]
-        idle, ahead = ([(taker, one.worker) for one in some for taker in one.takers] for some in (asking, finishing))
+        asking: list[JobCall] = []
+        finishing: list[JobCall] = []
+        idle: list[tuple[str, str]] = []
+        ahead: list[tuple[str, str]] = []
+        for call in batch:
+            takers = [(taker, call.worker) for taker in call.takers]
+            if call.finished is None:
+                asking.append(call)
+                idle += takers
+            else:
+                finishing.append(call)
+                ahead += takers
         results = [one.result for one in finishing] if since else []
         finished = [one.finished for one in finishing]
         sent_at_s = self._now_s()

@@ -98,6 +98,7 @@ def test_a_spelling_with_one_meaning_needs_no_option(run_import: Import, hint: A
         (time, "key,row\n1,13:30 AM", {}),
         (int | str, "key,row\n1,2.0", {"--verbatim": ["2.0"]}),
         (Any, "key,row\n1,True", {"--verbatim": ["True"]}),
+        (Any | None, "key,row\n1,True", {"--verbatim": ["True"]}),
         (bool | str | None, "key,row\n1,False", {"--verbatim": ["False"]}),
         (date, "key,row\n1,2030-01-31 00:00:01", {}),
         (frozenset[str], "key,row\n1,{'tea'}", {}),

@@ -82,14 +82,14 @@ def test_a_rolling_upgrade_is_healthy_and_says_when_the_way_back_ends():
     (step,) = report.next_steps
     assert report.verdict == "healthy"
     assert step.startswith("restart n1, n2 with the new release")
-    assert "Once a quorum of the voters has that release, no node can go back" in step
+    assert "roll back to the old release only until a quorum of the voters runs the new one" in step
     assert upgrade_status_of(report).next_steps == (step,)
 
 
 def test_an_old_node_of_a_raised_cluster_can_only_go_forward():
     (step,) = report_of(up(1, versions=LOGGED), up(2, versions=LOGGED), up(3, versions=OLD_RELEASE)).next_steps
     assert step.startswith("restart n3 with the new release")
-    assert "cannot go back" in step
+    assert "cannot be rolled back" in step
 
 
 def test_nodes_of_one_release_get_no_advice_to_upgrade():
@@ -104,6 +104,13 @@ def test_an_index_build_is_not_called_a_migration():
     assert "migration running" in versions_line(report_of(up(1, versions=migrating)))
     assert "index build running" in versions_line(report_of(up(1, versions=building)))
     assert "index build paused" in versions_line(report_of(up(1, versions=paused)))
+
+
+def test_the_advice_names_every_index_that_is_yet_to_be_built_or_deleted():
+    working = attrs.evolve(LOGGED, migrating_from=LOGGED.machine_version, unready_indexes=("tags", "old_tags"))
+    (step,) = report_of(up(1, versions=working)).next_steps
+    assert "building or deleting the index tags" in step
+    assert "yet to build or delete old_tags" in step
 
 
 def test_a_warning_that_several_nodes_share_is_shown_once():

@@ -137,7 +137,7 @@ def is_near(found: MemberReport, report: ClusterReport) -> bool:
         return False
     leader = leader_of(report)
     floor = 0 if leader is None else leader.compacted_through or 0
-    return found.up and lag_of(found, report.members) <= NEAR_SLOTS and (found.applied_through or 0) >= floor
+    return found.up and lag_of(found, report.members) <= NEAR_SLOTS and found.applied_slots >= floor
 
 
 def situation_of(node: str, found: MemberReport | None, report: ClusterReport) -> str:

@@ -183,7 +183,7 @@ def bounds(report: ClusterReport, from_slot: int | None, lines: int, *, acknowle
     up = [member for member in report.members if member.up]
     if not up:
         raise unavailable("cannot read the log", report)
-    last = max(acknowledged, *(member.chosen_through or 0 for member in up))
+    last = max(acknowledged, *(member.chosen_slots for member in up))
     oldest = _oldest_slot(report)
     if from_slot is None:
         return max(oldest, last - lines + 1), last

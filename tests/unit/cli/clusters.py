@@ -1,8 +1,11 @@
 """Build ``MemberReport`` values for tests of the status views."""
 
+from collections.abc import Sequence
 from typing import Any
 
-from replog.client.admin.cluster_report import MemberReport
+from replog.client.admin import cluster_report
+from replog.client.admin.cluster_report import ClusterReport, MemberReport
+from replog.client.admin.quorum_analysis import own_cluster
 
 CLUSTER = "e4c1" + "0" * 26 + "9a"
 
@@ -30,3 +33,8 @@ def up(node: int, **changes: Any) -> MemberReport:
 def down(node: int, problem: str = "refused") -> MemberReport:
     """Return the report of a voter that did not respond."""
     return MemberReport(node=f"n{node}", address=f"10.0.0.{node}:7101", up=False, problem=problem)
+
+
+def judge(members: Sequence[MemberReport], **facts: Any) -> ClusterReport:
+    """Evaluate the cluster that most of ``members`` belong to."""
+    return cluster_report.judge(members, cluster_id=own_cluster([member.cluster_id for member in members]), **facts)

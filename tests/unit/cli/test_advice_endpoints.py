@@ -13,8 +13,8 @@ from replog.cli.app import command
 from replog.cli.kit.advice import named_endpoints, with_endpoints
 from replog.cli.kit.printing import print_note
 from replog.client.admin import upgrade
-from replog.client.admin.cluster_report import judge
 from replog.wire.status import NodeVersions
+from tests.unit.cli.clusters import judge
 
 from .clusters import down, up
 

@@ -9,10 +9,10 @@ import trio
 
 from replog.cli.cluster import catch_up_wait
 from replog.cli.cluster.catch_up_wait import is_near
-from replog.client.admin.cluster_report import MemberReport, judge
+from replog.client.admin.cluster_report import MemberReport
 from replog.client.admin.status_poll import ClusterObservation
 from replog.errors import Unavailable
-from tests.unit.cli.clusters import down, up
+from tests.unit.cli.clusters import down, judge, up
 
 
 def test_a_member_that_needs_a_snapshot_is_not_caught_up() -> None:

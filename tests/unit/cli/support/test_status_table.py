@@ -10,8 +10,8 @@ from rich.console import Console
 from replog.cli.kit import print_text
 from replog.cli.kit.console import shown
 from replog.cli.views.status_table import COLUMNS, format_bytes, format_offset, member_table, render_cluster, short_id
-from replog.client.admin.cluster_report import MemberReport, judge
-from tests.unit.cli.clusters import down, up
+from replog.client.admin.cluster_report import MemberReport
+from tests.unit.cli.clusters import down, judge, up
 
 WIDE = """\
 cluster e4c1..9a  DEGRADED: 2 of 3 voters up, n1 leads, writes OK, one more failure stops writes

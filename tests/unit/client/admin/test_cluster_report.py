@@ -8,11 +8,11 @@ import pytest
 from replog.cli.cluster.catch_up_wait import is_near
 from replog.cli.cluster.status import exit_code
 from replog.cli.kit.exit_codes import ExitCode
-from replog.client.admin.cluster_report import ClusterReport, MemberReport, judge, lag_of
+from replog.client.admin.cluster_report import ClusterReport, MemberReport, lag_of
 from replog.client.admin.upgrade import upgrade_status_of
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.status import NodeVersions
-from tests.unit.cli.clusters import down, up
+from tests.unit.cli.clusters import down, judge, up
 
 
 def cluster_report(*members: MemberReport, voters: int = 3) -> ClusterReport:

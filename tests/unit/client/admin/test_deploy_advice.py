@@ -4,10 +4,9 @@ import attrs
 
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
 from replog.cli.views.status_table import versions_line
-from replog.client.admin.cluster_report import judge
 from replog.client.admin.upgrade import upgrade_status_of
 from replog.wire.status import NodeVersions
-from tests.unit.cli.clusters import down, up
+from tests.unit.cli.clusters import down, judge, up
 
 LOGGED = NodeVersions(cluster_max=NEWEST_CLUSTER_VERSION, cluster_version=NEWEST_CLUSTER_VERSION)
 OTHER = attrs.evolve(LOGGED, has_other_code=True)

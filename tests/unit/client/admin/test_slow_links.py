@@ -9,8 +9,8 @@ import attrs
 import pytest
 
 from replog.cli.views.status_table import round_trips_line
-from replog.client.admin.cluster_report import MemberReport, judge
-from tests.unit.cli.clusters import up
+from replog.client.admin.cluster_report import MemberReport
+from tests.unit.cli.clusters import judge, up
 
 
 def placed(*places_ms: float, rounds: int = 3) -> list[MemberReport]:

@@ -18,6 +18,7 @@ from typing import Final
 from replog.errors import Refused
 from replog.process.fork import close_descriptor, own
 from replog.process.operating_system import lacks_locks, lock_file, naming, require_supported
+from replog.support.cleanup import on_error
 
 LOCK_FILE: Final = "lock"
 _PROCESSES: Final = Path("/proc")
@@ -70,14 +71,11 @@ class DirectoryLock:
                 f"{lock_path} is held by another process (id {holder}{heir}); only one process can use the directory "
                 "at a time. Stop that process, or use another directory."
             ).passing()
-        try:
+        with on_error(self.release):
             self._lock_directory(path)
             # Write before truncating: on a full disk, another process could take the freed block.
             with naming("pwrite", lock_path):
                 os.ftruncate(self._file_descriptor, os.pwrite(self._file_descriptor, f"{os.getpid()}\n".encode(), 0))
-        except OSError, Refused:
-            self.release()
-            raise
         own(self)
 
     def _lock_directory(self, path: Path) -> None:

@@ -31,6 +31,7 @@ from replog.storage.files.file_errors import file_errors
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
+from replog.support.cleanup import on_error
 from replog.support.file_status import exists
 
 from .cluster_fingerprint_file import note_genesis
@@ -82,12 +83,9 @@ class RejoiningDirectory:
         with _disk_errors(path):
             self._lock = DirectoryLock(path)
             self.path = path
-            try:
+            with on_error(self._lock.release):
                 self.becoming = self._read_note()
                 owner = read_identity(path)
-            except BaseException:
-                self._lock.release()
-                raise
         if owner is None:
             self._lock.release()
             raise Refused(

@@ -21,6 +21,7 @@ from replog.storage.files.preallocation import exhaustion_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, finish_commit, make_environment, open_environment
 from replog.storage.lmdb.page_check import Layout, PageReport, check_pages
 from replog.storage.lmdb.startup_fsync import settle
+from replog.support.cleanup import on_error
 from replog.support.manual import DOCS
 
 from .interface import Identity
@@ -114,21 +115,18 @@ def open_log_environment(path: Path, expected: Identity | None, *, map_step_byte
     with file_errors(f"{data_path} can't be opened", f"{CHECK_FIRST}; {UNUSABLE_LOG_ADVICE}"):
         env = open_environment(path, data_path.stat().st_size + map_step_bytes)
     try:
-        env.reader_check()
-        slots = env.open_db(SLOTS_NAME, create=False)
-        with begin_reading(env) as transaction:
-            stored = transaction.get(IDENTITY_KEY)
-            position = decode_position(transaction.get(POSITION_KEY))
-        identity, distrust = _identity_in(data_path, stored, expected)
-        if has_older_format(stored):
-            _upgrade_format(env, data_path, identity, position)
+        with on_error(env.close):
+            env.reader_check()
+            slots = env.open_db(SLOTS_NAME, create=False)
+            with begin_reading(env) as transaction:
+                stored = transaction.get(IDENTITY_KEY)
+                position = decode_position(transaction.get(POSITION_KEY))
+            identity, distrust = _identity_in(data_path, stored, expected)
+            if has_older_format(stored):
+                _upgrade_format(env, data_path, identity, position)
     except lmdb.Error as error:
-        env.close()
         lack = lacking(f"{data_path} can't be opened", error)
         raise lack or Damaged(f"{data_path} is corrupt: {error}; {UNUSABLE_LOG_ADVICE}") from error
-    except BaseException:
-        env.close()
-        raise
     return LogEnvironment(env, slots, identity, position, distrust)
 
 

@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from pathlib import Path
 
+from replog.support.cleanup import on_error
+
 from .interface import Identity
 from .journal.file import DiskJournalFile, name_of
 from .journal.store import JournaledLogStore
@@ -24,9 +26,6 @@ def open_log(
     closed again if the journal is refused. ``on_opened`` receives the LMDB log first.
     """
     log = LmdbLogStore.open(path, expected, limits)
-    try:
+    with on_error(log.close):
         on_opened(log)
         return JournaledLogStore(log, DiskJournalFile(name_of(path)), is_wanted=limits.journal, on_begun=on_begun)
-    except BaseException:
-        log.close()
-        raise

@@ -35,6 +35,7 @@ from replog.storage.files.fail_stop import Failure
 from replog.storage.files.preallocation import format_mib, is_disk_full_error
 from replog.storage.lmdb.environment import DATA_FILE, begin_reading, replace_data_file
 from replog.storage.lmdb.long_readers import LongReader
+from replog.support.cleanup import on_error
 
 from .environment import LogEnvironment, open_log_environment
 from .file_defragmentation import COPY_BYTES_MAX, discard_copy, write_copy
@@ -155,11 +156,8 @@ class LmdbLogStore:
         """Check and open the log in the directory ``path``. Raises ``StorageError``."""
         opened = open_log_environment(path, expected, map_step_bytes=limits.map_step_bytes)
         discard_copy(path)
-        try:
+        with on_error(opened.env.close):
             return cls(path, opened, limits)
-        except BaseException:
-            opened.env.close()
-            raise
 
     # --- recovery and reading ---
 

@@ -31,6 +31,7 @@ import msgspec
 from replog.errors import Damaged, ReplogError, StorageError
 from replog.paxos.ballot import Slot
 from replog.storage.lmdb.prefetch import Prefetcher
+from replog.support.cleanup import on_error
 
 from .environment import POSITION_KEY, decode_position
 from .row_checksums import RECORDS, TREE_NAMES, first_damaged, seal
@@ -170,11 +171,8 @@ class LmdbStateSnapshot:
         """A cache of partly read frames, newest last, so that a large frame is generated only once."""
         self._paused_scan: dict[tuple[int, bytes], Iterator[Row]] = {}
         """The scan of the latest frame, under the tree and the key at which it continues."""
-        try:
+        with on_error(self.close):
             position = decode_position(self._transaction.get(POSITION_KEY))
-        except BaseException:
-            self.close()
-            raise
         self.applied_through = position.applied_through
         identity = _encoder.encode((STREAM_VERSION, position))
         self.name = hashlib.blake2b(identity, digest_size=16, person=b"replog image").digest()

@@ -26,23 +26,23 @@ LOST_TO_ANOTHER = "lost"
 """The ``ChangeRefused.code`` of a change that lost the race against a concurrent change."""
 
 REFUSAL_STEPS = {
-    Code.NOT_LEADER: "retry",
-    Code.IMPOSSIBLE: "correct the request",
-    Code.OTHER_VERSION: "read the members again, and retry if the change is still needed",
-    Code.NO_VOTERS: "keep at least one voter, or add another node first",
-    Code.TWO_ROLES: "name each node once",
-    Code.ID_USED: "give the node an unused id and a new data directory",
-    Code.NO_LEARNER: "add it as a learner, and promote it when it has caught up",
-    Code.NOTHING_TO_DO: "no action is needed",
-    Code.CHANGE_OPEN: "retry in a moment",
-    Code.ABSTAINING: "join its machine again under a new node id",
-    Code.BEHIND: "check that the node is running and reachable, and wait for it to catch up",
-    Code.NO_QUORUM: "bring back the nodes that are down, or choose other voters",
-    Code.ADDRESS_TAKEN: "give each member its own address",
-    Code.NO_ADDRESS: "specify its address as well",
-    Code.OTHER_INCARNATION: "omit its incarnation, or join the new data directory under a new node id",
-    Code.KEEPS_STATE: "add another node as the witness",
-    Code.FEW_STATES: "first add another node that stores the state, or remove a witness",
+    Code.NOT_LEADER.value: "retry",
+    Code.IMPOSSIBLE.value: "correct the request",
+    Code.OTHER_VERSION.value: "read the members again, and retry if the change is still needed",
+    Code.NO_VOTERS.value: "keep at least one voter, or add another node first",
+    Code.TWO_ROLES.value: "name each node once",
+    Code.ID_USED.value: "give the node an unused id and a new data directory",
+    Code.NO_LEARNER.value: "add it as a learner, and promote it when it has caught up",
+    Code.NOTHING_TO_DO.value: "no action is needed",
+    Code.CHANGE_OPEN.value: "retry in a moment",
+    Code.ABSTAINING.value: "join its machine again under a new node id",
+    Code.BEHIND.value: "check that the node is running and reachable, and wait for it to catch up",
+    Code.NO_QUORUM.value: "bring back the nodes that are down, or choose other voters",
+    Code.ADDRESS_TAKEN.value: "give each member its own address",
+    Code.NO_ADDRESS.value: "specify its address as well",
+    Code.OTHER_INCARNATION.value: "omit its incarnation, or join the new data directory under a new node id",
+    Code.KEEPS_STATE.value: "add another node as the witness",
+    Code.FEW_STATES.value: "first add another node that stores the state, or remove a witness",
 }
 """The advice that the error message gives for each refusal code."""
 
@@ -162,7 +162,8 @@ def wanted(
 
 def lost_to_another(version: int) -> ChangeRefused:
     """Return the error for a membership change that failed because a concurrent change was committed as ``version``."""
-    message = f"the change was not made: another change took version {version}; {REFUSAL_STEPS[Code.OTHER_VERSION]}."
+    advice = advice_for(Code.OTHER_VERSION.value)
+    message = f"the change was not made: another change took version {version}; {advice}."
     return ChangeRefused(message, code=LOST_TO_ANOTHER)
 
 
@@ -170,7 +171,7 @@ def advice_for(code: str) -> str:
     """Return what the operator should do about a refused membership change. Tolerates unknown codes from newer
     releases.
     """
-    return next((step for known, step in REFUSAL_STEPS.items() if known.value == code), "see the leader's log")
+    return REFUSAL_STEPS.get(code, "see the leader's log")
 
 
 def _names(nodes: Iterable[NodeId]) -> tuple[str, ...]:

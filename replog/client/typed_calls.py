@@ -7,7 +7,7 @@ from typing import Any, Concatenate, Literal, overload
 from replog.service.calls.method_lookup import method_of
 lazy from replog.service.service import Service
 
-from .arguments import min_slot_checked, timeout_checked
+from .arguments import consistency_checked, min_slot_checked, timeout_checked
 from .keyed_submits import key_checked, submit_once, submit_once_blocking
 from .request_steps import run_steps, run_steps_blocking
 
@@ -163,21 +163,26 @@ class _View:
     def __init__(
         self, client: Any, timeout: float | None, consistency: str | None, min_slot: int | None, key: str | None = None
     ) -> None:
-        if consistency not in (None, "linearizable", "stale"):
-            raise ValueError(f"consistency must be 'linearizable' or 'stale', not {consistency!r:.100}")
         common = {} if timeout is None else {"timeout": timeout_checked(timeout)}
-        reading = {"consistency": consistency, "min_slot": None if min_slot is None else min_slot_checked(min_slot)}
-        outer: Any = client if isinstance(client, _View) else None
-        self._client: Any = client if outer is None else outer._client
+        reading: dict[str, Any] = dict(common)
+        if consistency is not None:
+            reading["consistency"] = consistency_checked(consistency)
+        if min_slot is not None:
+            reading["min_slot"] = min_slot_checked(min_slot)
+        self.query = partial(client.query, **reading)
+        self.read = partial(client.read, **reading)
+
+        self._client: Any = client
+        inherited: dict[str, Any] = {}
+        if isinstance(client, _View):
+            outer: Any = client
+            self._client = outer._client
+            inherited = outer.submit.keywords
         if key is None:
             self.submit = partial(client.submit, **common)
         else:  # the key replaces that of an outer view, whose other options stay
-            inherited = {} if outer is None else outer.submit.keywords
             options = {**inherited, **common, "key": key_checked(key)}
             self.submit = partial(self._submit_once, self._client, **options)
-        given = {name: one for name, one in reading.items() if one is not None}
-        self.query = partial(client.query, **common, **given)
-        self.read = partial(client.read, **common, **given)
 
 
 class ClientView(_View, AsyncCalls):

@@ -78,11 +78,11 @@ def _ascii(host: str) -> str:
     punctuation = "".join(character for character in host if character.isascii() and not character.isalnum())
     if punctuation.strip("-._"):
         raise ValueError(f"host names with {punctuation.strip('-._')[0]!r} are not allowed")
-    if host.isascii() and host.rpartition(".")[2].isdigit():
+    if not host.isascii():
+        return idna.encode(host, uts46=True).decode()
+    if host.rpartition(".")[2].isdigit():
         return str(ipaddress.IPv4Address(host))
-    if host.isascii():
-        return host.encode("idna").decode()  # as Python's own lookup does: no empty label, none above 63 characters
-    return idna.encode(host, uts46=True).decode()
+    return host.encode("idna").decode()  # as Python's own lookup does: no empty label, none above 63 characters
 
 
 def split_listen_address(address: str) -> tuple[str, int]:

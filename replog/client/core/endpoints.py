@@ -76,6 +76,10 @@ class Endpoints:
         self.addresses = list(dict.fromkeys([*known, *new]))
         self._problems = {address: problem for address, problem in self._problems.items() if address in self.addresses}
 
+    def learn_members(self, members: Iterable[tuple[int, str]], version: int) -> None:
+        """Pass the addresses of members, given as node ids with addresses, to ``learn``."""
+        self.learn((address for _, address in members), version)
+
     def note_answer(self, address: str) -> None:
         """Record a successful connection to ``address``.
 
@@ -122,8 +126,8 @@ class Endpoints:
         )
 
     def failed_lately(self, address: str, now_s: float) -> bool:
-        failed_at_s = self._failed_at_s.get(address)
-        return failed_at_s is not None and now_s < failed_at_s + self._options.avoid_failed_s
+        """Return whether a connection to ``address`` has failed within the last ``avoid_failed_s`` seconds."""
+        return now_s < self._failed_at_s.get(address, -math.inf) + self._options.avoid_failed_s
 
     def failed_since(self, address: str, time_s: float) -> bool:
         """Return whether a connection to ``address`` has failed at or after ``time_s``.

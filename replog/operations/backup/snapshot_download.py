@@ -15,7 +15,7 @@ from replog.net.dial import dial, in_words
 from replog.net.link import Link, LinkClosed
 from replog.net.tls.credentials import TlsChoice, credentials_of
 from replog.wire.client_messages import NOT_ALLOWED, FetchState, Ping, Pong, RequestRefused, StatePiece
-from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, decode_payload, encode_frame
+from replog.wire.codec import ONE_SHOT_CLIENT_NAME, FrameError, Kind, encode_frame, node_messages
 from replog.wire.connection_byte_counters import HANGS
 from replog.wire.flow_control import FlowControl
 
@@ -134,8 +134,7 @@ class StateReader:
                             return message
             received_bytes = link.bytes_received
             with anyio.move_on_after(_ASK_AGAIN_S):
-                for _, payload in await link.receive():
-                    self._unread += decode_payload(Kind.NODE, payload, list)
+                self._unread += node_messages(await link.receive())
                 continue
             if link.is_inside_frame and link.bytes_received > received_bytes:
                 # The chunk is arriving. A repeated request would only slow the link down.

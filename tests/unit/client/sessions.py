@@ -2,6 +2,7 @@
 
 from collections import deque
 from math import inf
+from random import Random
 
 from replog.apply.applier import Applier
 from replog.apply.metadata import write_settings
@@ -53,7 +54,7 @@ class SessionHarness:
         self.woken: list[Call | CallGroup] = []
         self._secrets = 0
         self.now_s = 0.0
-        self.session = ClientSession(self.woken.append, self._new_secret, client_options)
+        self.session = ClientSession(self.woken.append, self._new_secret, client_options or ClientOptions(), Random())
         self.session.on_connected(NODE)
         store = MemoryStateStore()
         if options is not None:

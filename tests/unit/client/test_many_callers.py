@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from math import inf
+from random import Random
 
 import pytest
 
@@ -60,7 +61,7 @@ def test_finding_the_first_unanswered_command_stays_fast_after_many_replies() ->
 
 def full_session(count: int) -> ClientSession:
     """Return an unconnected session whose queue is full with ``count`` calls."""
-    session = ClientSession(lambda _: None, lambda: bytes(16), ClientOptions(waiting_commands_max=count))
+    session = ClientSession(lambda _: None, lambda: bytes(16), ClientOptions(waiting_commands_max=count), Random(0))
     for _ in range(count):
         session.add(Call([b"x"], 1_000.0))
     return session
@@ -107,7 +108,7 @@ def test_an_abandoned_call_frees_its_capacity_once_and_is_dequeued_later() -> No
 def test_calls_expire_in_deadline_order() -> None:
     """Calls expire in the order of their deadlines, not in the order of submission."""
     ended: list[object] = []
-    session = ClientSession(ended.append, lambda: bytes(16))
+    session = ClientSession(ended.append, lambda: bytes(16), ClientOptions(), Random(0))
     calls = [Call([b"x"], deadline_s) for deadline_s in (3.0, 1.0, 2.0)]
     for call in calls:
         session.add(call)

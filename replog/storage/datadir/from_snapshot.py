@@ -139,7 +139,7 @@ def _clear(path: Path) -> None:
         return
     for folder in (LOG_FOLDER, STATE_FOLDER):
         remove_directory(path / folder)
-    remove_files(path, ORIGIN_FILE, IDENTITY_FILE, MEMBERS_FILE, f"{MEMBERS_FILE}.partial")
+    remove_files(path, ORIGIN_FILE, IDENTITY_FILE, MEMBERS_FILE)
     fsync_directory(path)
     (path / FOUNDING_FILE).unlink()
     fsync_directory(path)

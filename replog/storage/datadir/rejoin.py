@@ -15,7 +15,6 @@ If the cluster refuses the membership change, the directory stays as it was.
 """
 
 import secrets
-import shutil
 from contextlib import AbstractContextManager
 from pathlib import Path
 from types import TracebackType
@@ -31,8 +30,8 @@ from replog.storage.files.file_errors import file_errors
 from replog.storage.log.environment import create_log
 from replog.storage.log.interface import Identity
 from replog.storage.log.records import decode_identity, encode_identity, seal, unseal
+from replog.storage.state.environment import remove_directory
 from replog.support.cleanup import on_error
-from replog.support.file_status import exists
 
 from .cluster_fingerprint_file import note_genesis
 from .copy_mark import COPY_MARK_FILE
@@ -143,8 +142,7 @@ class RejoiningDirectory:
         identity = Identity(noted.cluster, noted.node, noted.incarnation, membership)
         log_path = self.path / LOG_FOLDER
         with _disk_errors(self.path):
-            if exists(log_path):
-                shutil.rmtree(log_path)
+            remove_directory(log_path)
             log_path.mkdir(mode=0o700)
             create_log(log_path, identity)
             fsync_directory(log_path)

@@ -35,7 +35,7 @@ class Failure:
         Re-raises ``error`` itself if it is not an ``Exception``, such as a ``KeyboardInterrupt`` during the write.
         """
         if not isinstance(error, Exception):
-            self._text = self._text or (
+            self._record(
                 f"{path}: a write was interrupted ({error!r}); whether it is durable is unknown, so this replica must "
                 "stop. Start it again: it recovers from the data on disk."
             )
@@ -47,13 +47,16 @@ class Failure:
                 f"{what}: {DISK_FULL} ({error}). Acknowledged data is intact: free some space, then start again."
             )
         if lack is not None:
-            self._text = self._text or str(lack)
+            self._record(str(lack))
             return lack
-        self._text = self._text or (
+        self._record(
             f"{path}: a write failed ({error}); whether it is durable is unknown, so this process "
             "must exit. Check the disk (dmesg, free space), then start the node again: it recovers from its disk."
         )
         return StorageError(self._text)
+
+    def _record(self, text: str) -> None:
+        self._text = self._text or text
 
 
 def _is_out_of_space(path: Path, error: Exception) -> bool:

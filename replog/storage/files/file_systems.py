@@ -14,7 +14,13 @@ VOLUME_ENTRIES: Final = frozenset(
 
 _SUPPORTED: Final = frozenset({"ext4", "ext3", "xfs"})
 _COPY_ON_WRITE: Final = frozenset({"btrfs", "zfs", "bcachefs"})
-_VOLATILE: Final = frozenset({"tmpfs", "ramfs"})
+_DRAWBACKS: Final = {
+    **dict.fromkeys(("tmpfs", "ramfs"), "which loses all data at a reboot, including acknowledged commands"),
+    **dict.fromkeys(
+        _COPY_ON_WRITE, "which cannot reserve space, so a full disk may stop the node until space is freed"
+    ),
+    "overlay": "a container's own layer, which is deleted with the container",
+}
 _REMOTE: Final = ("nfs", "cifs", "smb", "9p", "ceph", "fuse", "virtiofs", "vboxsf", "lustre", "afs")
 
 
@@ -41,14 +47,8 @@ def file_system_warning(path: Path) -> str:
     kind = file_system_of(path)
     if not kind or kind in _SUPPORTED:
         return ""
-    if kind in _VOLATILE:
-        reason = "which loses all data at a reboot, including acknowledged commands"
-    elif kind == "overlay":
-        reason = "a container's own layer, which is deleted with the container"
-    elif kind in _COPY_ON_WRITE:
-        reason = "which cannot reserve space, so a full disk may stop the node until space is freed"
-    elif kind.startswith(_REMOTE):
+    if kind.startswith(_REMOTE):
         reason = "where fsync, locks and memory maps may not work as LMDB needs, which can corrupt the data"
     else:
-        reason = "with which replog is not tested"
+        reason = _DRAWBACKS.get(kind, "with which replog is not tested")
     return f"{path} is on {kind}, {reason}; use ext4 or XFS in production"

@@ -311,21 +311,24 @@ class GroupCommit:
         return True
 
     def _make_durable(self, work: Group | InstallFloor | Abstention) -> None:
-        if isinstance(work, Group):
-            self._write(work.writes)
-        elif isinstance(work, Abstention):
-            self._store.abstain(work.reason)
-        else:
-            self._store.install_floor(work.through, work.membership)
+        match work:
+            case Group():
+                self._write(work.writes)
+            case InstallFloor():
+                self._store.install_floor(work.through, work.membership)
+            case Abstention():
+                self._store.abstain(work.reason)
 
     def _report_durable(self, work: Group | InstallFloor | Abstention) -> None:
-        if isinstance(work, Group):
-            self._on_durable(work.submitted[-1].ticket)
-            self._finished += len(work.submitted)
-        else:
-            if isinstance(work, InstallFloor):
+        match work:
+            case Group():
+                self._on_durable(work.submitted[-1].ticket)
+                self._finished += len(work.submitted)
+            case InstallFloor():
                 work.on_installed()
-            self._finished += 1
+                self._finished += 1
+            case Abstention():
+                self._finished += 1
 
     def write_inline(self, write: LogWrite) -> bool:
         """Make ``write`` durable on the calling thread. Return False if the disk is full and nothing was written.

@@ -176,7 +176,7 @@ class LmdbLogStore:
         self._judged = scan.judged
         self.distrust_if(scan.distrust())
         highest = max((record.ballot for record in scan.unchosen), default=BALLOT_ZERO)
-        if highest > promise and not self._distrust:
+        if highest > promise:
             self.distrust_if(f"a value accepted at ballot {highest} is above the promise {promise}")
         self._promise = max(promise, highest)
         self.position = position

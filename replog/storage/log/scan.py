@@ -106,7 +106,7 @@ class LogScan:
         self.damaged_chosen.extend(Slot(slot) for slot in range(first, below) if not cursor.set_key(slot_key(slot)))
 
     def _mark_missing(self, first: int, below: int) -> None:
-        self.damaged_chosen.extend(Slot(number) for number in range(first, below))
+        self.damaged_chosen += _slot_range(first, below)
 
 
 def read_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> list[AcceptedSlot]:
@@ -141,7 +141,7 @@ def verify_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> tuple[
     for slot, data in slots_from(cursor, first):
         if slot > last:
             break
-        damaged.extend(Slot(number) for number in range(expected, slot))
+        damaged += _slot_range(expected, slot)
         expected = Slot(slot + 1)
         try:
             check_slot(slot, data)
@@ -149,8 +149,12 @@ def verify_slots(cursor: Any, first: Slot, last: Slot, bytes_max: int) -> tuple[
             damaged.append(slot)
         if (size := size + len(data)) >= bytes_max:
             return expected, damaged
-    damaged.extend(Slot(number) for number in range(expected, last + 1))
+    damaged += _slot_range(expected, last + 1)
     return Slot(last + 1), damaged
+
+
+def _slot_range(first: int, below: int) -> Iterator[Slot]:
+    return map(Slot, range(first, below))
 
 
 def _is_damaged(cursor: Any, slot: Slot) -> bool:

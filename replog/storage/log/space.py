@@ -27,7 +27,7 @@ from replog.paxos.option_validation import with_type_checks
 from replog.process.operating_system import free_disk_bytes, fsync, has_volatile_drive_cache
 from replog.storage.files.file_systems import is_copy_on_write, usable_bytes
 from replog.storage.files.preallocation import DISK_FULL, allocate_blocks, can_allocate
-from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers, whole_pages
+from replog.storage.lmdb.environment import begin_reading, enlarge_map, has_open_readers, live_pages, whole_pages
 from replog.storage.lmdb.long_readers import ReaderWatch
 
 MIB: Final = 2**20
@@ -241,8 +241,7 @@ class LogSpace:
         """Return the bytes in live pages, excluding the pages of the free list itself."""
         with begin_reading(self._env) as transaction:
             stats = (transaction.stat(self._slots), self._env.stat())
-        pages = sum(stat[kind] for stat in stats for kind in ("branch_pages", "leaf_pages", "overflow_pages"))
-        return (int(pages) + 2) * self._page_size
+        return live_pages(stats) * self._page_size
 
     def _refresh(self) -> int:
         """Recompute the unused preallocated space, and return the number of bytes in use.

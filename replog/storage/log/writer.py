@@ -32,12 +32,12 @@ from replog.process.thread_start import start_thread
 from .group_commit import (
     SPACE_RETRY_S,
     Abstention,
-    Group,
     GroupCommit,
     InstallFloor,
     Job,
     Shutdown,
     Submitted,
+    Work,
     WriterStatistics,
 )
 from .interface import LogStore
@@ -223,18 +223,14 @@ class LogWriter:
         """
         group_commit = self._group_commit
         self._store.check_journal()  # a node that writes nothing must notice the loss too
-        work = group_commit.begin(job) if job is not None else None
-        if isinstance(work, Group | InstallFloor | Abstention):
-            if not self._write(work):
-                return True
-        elif work is not None:
-            group_commit.perform(work)
+        if job is not None and not self._perform(group_commit.begin(job)):
+            return True
         while not self._has_failed and (due := group_commit.after()) is not None:
             group_commit.perform(due)
-        return isinstance(work, Shutdown)
+        return isinstance(job, Shutdown)
 
-    def _write(self, work: Group | InstallFloor | Abstention) -> bool:
-        """Perform a write, retrying while the disk is full. Return False if the writer was closed while waiting.
+    def _perform(self, work: Work) -> bool:
+        """Perform ``work``, retrying while the disk is full. Return False if the writer was closed while waiting.
 
         No later job may be written after that.
         """

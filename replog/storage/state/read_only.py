@@ -177,9 +177,11 @@ class ReadOnlyRecords:
             stored = self._read(TREE_NAMES[RECORDS], key)
         except Damaged as error:
             raise self._file.damaged(error) from error
-        if stored is not None and not is_sound(RECORDS, key, stored):
+        if stored is None:
+            return None
+        if not is_sound(RECORDS, key, stored):
             raise self._file.damaged_row(RECORDS, key)
-        return None if stored is None else stored[:-SUM_BYTES]
+        return stored[:-SUM_BYTES]
 
 
 @contextmanager

@@ -196,7 +196,7 @@ MUTANTS = (
         (
             Change(
                 "storage/datadir/rejoin.py",
-                "            if exists(log_path):\n                shutil.rmtree(log_path)\n"
+                "            remove_directory(log_path)\n"
                 "            log_path.mkdir(mode=0o700)\n            create_log(log_path, identity)\n",
                 "            with open_environment(log_path, 2**24) as env, env.begin(write=True) as transaction:\n"
                 '                transaction.put(b"identity", encode_identity(identity))\n',

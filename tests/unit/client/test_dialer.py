@@ -38,7 +38,7 @@ class FakeNetwork:
         self.given_s.append(timeout_s)
         with anyio.fail_after(timeout_s):
             await trio.sleep(self.takes_s)
-        return None, Welcome(b"", 1, b"")  # type: ignore[return-value]
+        return Mock(Link), Welcome(b"", 1, b"")
 
 
 async def dial(dialler: Dialer, *addresses: str) -> None:
@@ -107,7 +107,7 @@ async def test_cluster_replaced_needs_the_same_other_cluster_at_every_address(en
     async def way(address: str, _cluster: bytes, *, timeout_s: float, **_: float) -> tuple[Link, Welcome]:
         if error := there[address]:
             raise error
-        return None, Welcome(b"", 1, b"")  # type: ignore[return-value]
+        return Mock(Link), Welcome(b"", 1, b"")
 
     dialler = Dialer(endpoints, TIMEOUT_S, way)
     other, third = OtherCluster("belongs to another", b"other"), OtherCluster("belongs to a third", b"third")

@@ -72,7 +72,8 @@ async def test_an_exception_in_a_task_stops_the_node_with_that_error(tmp_path: P
 
             async def ask() -> None:
                 while True:
-                    asker._io_loop._write([Ping(1)])
+                    if (link := asker._io_loop.link) is not None:
+                        asker._io_loop._write(link, [Ping(1)])
                     await client.submit(b"b", timeout=DEADLINE_S)
 
             nursery.start_soon(ask)

@@ -8,7 +8,7 @@
 - ``fast_decoding`` decodes the usual rows and replies, with the type checks in C.
 - ``constraints`` checks the constraints in ``Annotated``, before a call enters the log.
 - ``pydantic_models`` has the codecs of pydantic's classes, and ``pydantic_validation`` lets pydantic validate a call.
-- ``pydantic_schemas`` derives the validators that take field names, and that check an instance again.
+- ``pydantic_schemas`` derives the validators that check an instance again.
 - ``ordered_sets`` and ``time_zones`` replace two kinds of value that would differ between hosts.
 - ``keys`` encodes keys so that they sort as in Python.
 - ``codec_rules`` selects the rules of the cluster version in force.

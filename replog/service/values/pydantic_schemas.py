@@ -1,8 +1,7 @@
-"""Builds validators from changed copies of pydantic's core schemas, for two purposes.
+"""Builds a validator that checks the fields of an instance again, from a changed copy of pydantic's core schema.
 
-- Validating by field name.
-- Validating the fields of an instance again. Its raw input and its validation context are gone by then, so a validator
-  that fails for lack of either is skipped. All other validators and constraints still apply.
+The instance's raw input and its validation context are gone by then, so a validator that fails for lack of either is
+skipped. All other validators and constraints still apply.
 
 These validators are skipped for a copy:
 
@@ -15,13 +14,11 @@ These validators are skipped for a copy:
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cache, partial
+from functools import partial
 from importlib import import_module
 from typing import Any, Final, NoReturn, cast
 
 from replog.service.context import raise_if_interrupted
-
-from .lazy_annotations import signature_of
 
 type Schema = dict[str, Any]
 Validate = Callable[..., Any]
@@ -34,39 +31,10 @@ _NOT_SCHEMAS: Final = ("serialization", "metadata", "default", "expected", "cust
 _skips: Final[ContextVar[set[str]]] = ContextVar("replog.skips")
 
 
-def validator_by_name(adapter: Any, *, takes_aliases: bool) -> Validate:
-    """Return a ``TypeAdapter``'s function that validates input whose keys are field names, at any depth."""
-    with_names = partial(_with_names, takes_aliases=takes_aliases)
-    if "by_name" not in signature_of(adapter.validate_python).parameters:
-        return _validator(adapter, with_names)
-    if not _passes_options_on() and _may_need_names_behind_wrap(adapter, takes_aliases):
-        validate = _validator(adapter, lambda schema: _with_stand_in(with_names(schema), is_copy=False))
-        return lambda value, self_instance=None: validate(value)
-    return partial(adapter.validator.validate_python, by_name=True, by_alias=None if takes_aliases else False)
-
-
-@cache
-def _passes_options_on() -> bool:
-    """Return whether ``by_name`` applies behind a ``wrap`` validator. Its first releases ignore the names there."""
-    core = import_module("pydantic_core")
-    field = core.core_schema.typed_dict_field(core.core_schema.any_schema(), required=False, validation_alias="alias")
-    fields = core.core_schema.typed_dict_schema({"name": field})
-    wrapped = core.core_schema.no_info_wrap_validator_function(lambda value, handler: handler(value), fields)
-    return bool(core.SchemaValidator(wrapped).validate_python({"name": 1}, by_name=True))
-
-
-def _may_need_names_behind_wrap(adapter: Any, takes_aliases: bool) -> bool:
-    """Return whether a schema has a ``wrap`` validator, and an alias that the input does not use."""
-    found: list[Schema] = []
-    _copy(dict(adapter.core_schema), found.append)
-    aliased = {one["type"] for one in found if one.get("validation_alias")}
-    needs_names = not takes_aliases or bool(aliased - {"model-field"})
-    return needs_names and any(one["type"] == "function-wrap" for one in found)
-
-
 def validator_of_copies(adapter: Any, *, takes_aliases: bool) -> Validate:
-    """Return a function like that of ``validator_by_name``, which skips what cannot run on an instance's fields."""
-    return _validator(adapter, lambda schema: _with_skipping(_with_names(schema, takes_aliases)))
+    """Return a function that validates fields by name as ``adapter`` does, but skips what cannot run on a copy."""
+    schema = _copy(dict(adapter.core_schema), lambda one: _with_skipping(_with_names(one, takes_aliases)))
+    return cast(Validate, import_module("pydantic_core").SchemaValidator(schema).validate_python)
 
 
 @contextmanager
@@ -79,12 +47,7 @@ def recording_skips() -> Iterator[set[str]]:
         _skips.reset(token)
 
 
-def _validator(adapter: Any, change: Callable[[Schema], Schema]) -> Validate:
-    validator = import_module("pydantic_core").SchemaValidator(_copy(dict(adapter.core_schema), change))
-    return cast(Validate, validator.validate_python)
-
-
-def _copy(item: Any, change: Callable[[Schema], object]) -> Any:
+def _copy(item: Any, change: Callable[[Schema], Schema]) -> Any:
     """Copy a part of a core schema, and pass each schema in it through ``change``, the innermost first."""
     if type(item) in (list, tuple):
         return type(item)(_copy(one, change) for one in item)
@@ -101,25 +64,29 @@ def _with_names(schema: Schema, takes_aliases: bool) -> Schema:
         fields = schema["fields"]
         for name, field in fields.items() if isinstance(fields, dict) else ((one["name"], one) for one in fields):
             if (alias := field.pop("validation_alias", None)) and takes_aliases:
-                if isinstance(alias, str):
-                    paths = [[alias]]
-                elif isinstance(alias[0], list):
-                    paths = alias
-                else:
-                    paths = [alias]
-                field["validation_alias"] = [*paths, [name]]
+                field["validation_alias"] = [*_paths_of(alias), [name]]
     return schema
+
+
+def _paths_of(alias: Any) -> list[Any]:
+    """Return a ``validation_alias``, which is one key, one path or several paths, as a list of paths."""
+    match alias:
+        case str():
+            return [[alias]]
+        case [list(), *_]:
+            return list(alias)
+    return [alias]
 
 
 def _with_skipping(schema: Schema) -> Schema:
     if schema["type"] in _FUNCTIONS:
         schema["function"]["function"] = partial(_run_or_skip, schema["type"], schema["function"]["function"])
-    return _with_stand_in(schema, is_copy=True)
+    return _with_stand_in(schema)
 
 
-def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
+def _with_stand_in(schema: Schema) -> Schema:
     """Let pydantic fill a plain class. For its own classes, it would ignore the copy and reuse their validators."""
-    if schema["type"] not in ("model", "dataclass") or (schema.get("custom_init") and not is_copy):
+    if schema["type"] not in ("model", "dataclass"):
         return schema
     cls = schema["cls"]
     post_init = schema.get("post_init")
@@ -143,7 +110,7 @@ def _with_stand_in(schema: Schema, *, is_copy: bool) -> Schema:
                 record.model_post_init(None)
             except Exception as error:
                 raise_if_interrupted(error)
-                if not (is_copy and _uses_context(record.model_post_init)):
+                if not _uses_context(record.model_post_init):
                     raise
                 _skips.get().add("context")
         elif post_init:

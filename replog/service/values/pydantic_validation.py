@@ -17,7 +17,7 @@ import dataclasses
 import sys
 import traceback
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from typing import Annotated, Any, Final, NamedTuple, NotRequired, Required, TypedDict, get_args
 
@@ -27,7 +27,7 @@ from . import constraints
 from .codec_rules import Mode, in_mode, mode
 from .ordered_sets import OrderedSet
 from .pydantic_models import origin_of
-from .pydantic_schemas import SKIPPABLE, Validate, recording_skips, validator_by_name, validator_of_copies
+from .pydantic_schemas import SKIPPABLE, Validate, recording_skips, validator_of_copies
 from .record_codecs import Keyed, Record
 from .record_kinds import ABSENT, is_field_info, is_model, is_pydantic_dataclass, model_aliases, nested_values
 from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union, unpack
@@ -357,7 +357,9 @@ class RecordValidator:
 
     @cached_property
     def _validate_natively(self) -> Validate:
-        validate = validator_by_name(self._adapter, takes_aliases=self.aliases is not None)
+        """pydantic's validator of the whole class. It takes field names as keys, at any depth."""
+        by_alias = False if self.aliases is None else None
+        validate = partial(self._adapter.validator.validate_python, by_name=True, by_alias=by_alias)
         if self._config.get("strict") and hasattr(self.cls, "__dataclass_fields__"):
             return lambda value: validate(value, self_instance=object.__new__(self.cls))  # as its constructor does
         return validate

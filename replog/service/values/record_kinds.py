@@ -114,7 +114,7 @@ def model_aliases(cls: Any) -> dict[str, str] | None:
     """Return the keyword that pydantic takes for each field, or None if some field has none of its own."""
     aliases = {}
     config = cls.model_config if is_model(cls) else cls.__pydantic_config__
-    for name, info in (cls.model_fields if is_model(cls) else cls.__pydantic_fields__).items():
+    for name, info in cls.__pydantic_fields__.items():
         alias = info.validation_alias if config.get("validate_by_alias", True) else None
         choices = getattr(alias, "choices", [alias or name])
         aliases[name] = next((one for one in choices if isinstance(one, str)), "")

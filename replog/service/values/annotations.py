@@ -28,6 +28,7 @@ from .record_kinds import (
     ABSENT,
     DeclaredField,
     checked_fields,
+    declared_fields,
     has_constant_default,
     is_field_info,
     is_model,
@@ -153,11 +154,11 @@ class Resolver:
 
     def hints(self, owner: Any, where: str) -> dict[str, Any]:
         """Return the evaluated annotations of a class or function."""
-        if isinstance(owner, type):
-            unhide_types(owner)
         own = {name: value for name, value in vars(owner).items() if isinstance(value, type) or _is_alias(value)}
         own |= {parameter.__name__: parameter for parameter in getattr(owner, "__type_params__", ())}
-        own |= {owner.__name__: owner} if isinstance(owner, type) else {}
+        if isinstance(owner, type):
+            unhide_types(owner)
+            own[owner.__name__] = owner
         # The scope must not hide the globals of another module.
         is_foreign = owner.__module__ != self._scope.get("__name__") and "<locals>" not in owner.__qualname__
         with_scope = {**self._scope, **own}
@@ -193,31 +194,33 @@ class Resolver:
             return self._shape(hint, where)
 
     def _shape(self, hint: Any, where: str) -> Shape:
+        match hint:
+            case None | typing.NoReturn | typing.Never:
+                return NONE
+            case typing.Any:
+                return ANY
+            case type() | TypeVar() if hint in self._replacements:
+                return self._replacements[hint].shape(self._is_strict)
+            case str() | typing.ForwardRef():
+                return self._expanded(self.evaluate(hint, where), where)
+            case TypeVar() if hint in self._variables:
+                value, resolver = self._value_of(hint)
+                return resolver.shape(value, where)
+            case TypeVar():
+                raise TypeError(
+                    f"{where} has the unsupported type {hint.__name__}, a type variable without a value; name a type, "
+                    "and pass every type argument. A record, an alias or a Part can be generic, but no service or "
+                    "method"
+                )
+            case typing.NewType():
+                return self.shape(hint.__supertype__, where)
         origin = typing.get_origin(hint) or hint
         arguments = typing.get_args(hint)
-        if hint is None or hint is typing.NoReturn or hint is typing.Never:
-            return NONE
-        if hint is Any:
-            return ANY
-        if isinstance(hint, (type, TypeVar)) and self._replacements and hint in self._replacements:
-            return self._replacements[hint].shape(self._is_strict)
-        if isinstance(hint, (str, typing.ForwardRef)):
-            return self._expanded(self.evaluate(hint, where), where)
-        if isinstance(hint, TypeVar) and hint in self._variables:
-            value, resolver = self._variables[hint]
-            return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).shape(value, where)
-        if isinstance(hint, TypeVar):
-            raise TypeError(
-                f"{where} has the unsupported type {hint.__name__}, a type variable without a value; name a type, and "
-                "pass every type argument. A record, an alias or a Part can be generic, but no service or method"
-            )
         if origin is typing.Unpack or getattr(hint, "__unpacked__", False):
             raise TypeError(
                 f"{where} has the unpacked type {inspect.formatannotation(hint)}, which is not supported; name "
                 "each item or parameter, or nest the rest, as in tuple[int, tuple[str, ...]]"
             )
-        if isinstance(hint, typing.NewType):
-            return self.shape(hint.__supertype__, where)
         if _is_alias(origin):
             return self._inside_alias(origin, arguments, where)._expanded(origin.__value__, where)
         if type(hint).__name__ == "PydanticRecursiveRef":
@@ -232,30 +235,37 @@ class Resolver:
             parsed = [one for one in arguments if isinstance(one, value_codecs.Parsed)]
             inner = parsed[0] if parsed else self.shape(arguments[0], where)
             return constraints.constrained(inner, arguments[1:]) if self._is_strict else inner
-        if origin is typing.Literal:
-            return _literal(arguments, where)
-        if origin in (typing.Union, types.UnionType):
-            return _union([self.shape(member, where) for member in arguments], where)
-        if isinstance(origin, type) and (shape := self._class_shape(origin, arguments, hint, where)):
-            return shape
+        match origin:
+            case typing.Literal:
+                return _literal(arguments, where)
+            case typing.Union:
+                return _union([self.shape(member, where) for member in arguments], where)
+            case type() if shape := self._class_shape(origin, arguments, hint, where):
+                return shape
         raise TypeError(f"{where} has the unsupported type {inspect.formatannotation(hint)}; use {_SUPPORTED}")
+
+    def _value_of(self, variable: TypeVar) -> tuple[Any, Resolver]:
+        """Return the type that a variable stands for, and a resolver for it that is at least as strict as this one."""
+        value, resolver = self._variables[variable]
+        return value, resolver.strict() if self._is_strict > resolver._is_strict else resolver
 
     def for_pydantic(self, hint: Any) -> Any:
         """Return a supported annotation in the form that pydantic validates.
 
         Names, aliases and type variables are replaced by their types, and each record class by its ``RecordValidator``.
         """
+        match hint:
+            case type() | TypeVar() if hint in self._replacements:
+                return self._replacements[hint].annotation()
+            case str() | typing.ForwardRef():
+                return self.for_pydantic(self.evaluate(hint, ""))
+            case TypeVar() if hint in self._variables:
+                value, resolver = self._value_of(hint)
+                return resolver.for_pydantic(value)
+            case typing.NewType():
+                return self.for_pydantic(hint.__supertype__)
         origin = typing.get_origin(hint) or hint
         arguments = typing.get_args(hint)
-        if isinstance(hint, (type, TypeVar)) and hint in self._replacements:
-            return self._replacements[hint].annotation()
-        if isinstance(hint, (str, typing.ForwardRef)):
-            return self.for_pydantic(self.evaluate(hint, ""))
-        if isinstance(hint, TypeVar) and hint in self._variables:
-            value, resolver = self._variables[hint]
-            return (resolver.strict() if self._is_strict > resolver._is_strict else resolver).for_pydantic(value)
-        if isinstance(hint, typing.NewType):
-            return self.for_pydantic(hint.__supertype__)
         if _is_alias(origin):
             return self._inside_alias(origin, arguments, "").for_pydantic(origin.__value__)
         if origin in _QUALIFIERS and arguments:
@@ -266,10 +276,11 @@ class Resolver:
         if isinstance(origin, type) and (is_record(origin) or is_typeddict(origin)):
             return Annotated[origin, self._record(origin, arguments, "").validator]
         parts = tuple(one if one is ... else self.for_pydantic(one) for one in arguments)
-        if origin in (abc.Iterable, abc.Collection):
-            return Annotated[types.GenericAlias(list, parts or Any), IterableAsList()]
-        if origin in (typing.Union, types.UnionType):
-            return typing.Union[parts]  # noqa: UP007
+        match origin:
+            case abc.Iterable | abc.Collection:
+                return Annotated[types.GenericAlias(list, parts or Any), IterableAsList()]
+            case typing.Union:
+                return typing.Union[parts]  # noqa: UP007
         return origin[parts] if parts else hint
 
     def _inside_alias(self, alias: Any, arguments: tuple[Any, ...], where: str) -> Resolver:
@@ -322,23 +333,26 @@ class Resolver:
         return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
 
     def _record(self, cls: type, arguments: tuple[Any, ...], where: str) -> Record:
+        """Return the codec of a record class or ``TypedDict`` with these type arguments.
+
+        A record can contain itself. So its codec is cached while it is still empty, and gets its fields afterwards.
+        """
         if arguments and any(isinstance(one, typing.TypeVarTuple) for one in _parameters_of(cls)[:-1]):
             raise TypeError(f"{where} is {cls.__name__}, whose type parameter with * is not supported")
-        kind = kind_of(cls)
-        unapplied = arguments
+        unapplied = arguments  # the type arguments that ``cls`` does not carry itself
         if is_model(cls):  # for pydantic, ``Page[T]`` with the class's own variable is just ``Page``
-            is_bound = any(one in self._variables for one in _parameters_of(cls))
             own = {one: one if one in self._variables else _default_of(one) for one in _parameters_of(cls)}
-            unapplied = tuple(own.values()) if is_bound else ()
+            unapplied = tuple(own.values()) if own.keys() & self._variables.keys() else ()
             arguments = pydantic_models.origin_of(cls)[1] or unapplied
         shapes = [self.shape(argument, where) for argument in arguments]
         if (key := (cls, *map(_identity, shapes))) in self._records:
             return self._records[key]
+
         record = self._records[key] = self._empty_record(cls, where)
         record.name += f"[{', '.join(shape.name for shape in shapes)}]" if shapes else ""
         record.arguments = shapes
-        declared: list[tuple[DeclaredField, Resolver]] = []
-        record.validator = self._validator(record, cls, unapplied, declared)
+        for_validator: list[tuple[DeclaredField, Resolver]] = []
+        record.validator = self._validator(record, cls, unapplied, for_validator)
         try:
             if is_model(cls):  # pydantic has evaluated the annotations, and put the type arguments in
                 hints = {}
@@ -347,47 +361,54 @@ class Resolver:
                 hints = self.hints(cls, where)
                 variables = type_variables(cls, arguments)
             fields = []
-            for name, alias, own_hint, is_required, default in _keys(cls, hints) if kind is None else kind.fields(cls):
-                place = f"{where}: the field {cls.__name__}.{name}"
-                if (hint := hints.get(name, own_hint)) is ABSENT:
-                    raise TypeError(f"{place} needs a type annotation")
-                hint, stored = without_stored(hint)
-                inner = self.binding(variables.get(_declaring_class(cls, name), {}))
-                declared.append((DeclaredField(name, alias, hint, is_required, default), inner))
-                is_field = self._is_strict and is_field_info(default)  # as in ``count: int = Field(5, gt=0)``
-                shape = inner.shape(hint, place)
-                if is_field:
-                    shape = constraints.constrained(shape, [default])
-                if self._is_strict and record.validator.takes_raw_input(name):
-                    shape = constraints.constrained(shape, [constraints.RAW_INPUT])
-                if is_model(cls):
-                    pydantic_models.check_field(cls, shape, place)
-                    if self._is_strict:
-                        pydantic_models.check_argument_field(hint, place)
-                packed, is_mutable = inner._packed_default(hint, shape, default, place)
-                field = Field(name, alias, shape, packed is None if kind else is_required, packed, is_mutable)
-                field = field._replace(has_input_default=is_field and has_constant_default(default))
-                may_vary = isinstance(default, int | float) or default  # ``today().weekday()`` is 0 on Mondays
-                if packed is not None and may_vary and has_varying_default(cls, name):
-                    field = field._replace(own_default=packed, is_always_stored=True)
-                if len(stored) > 1:
-                    raise TypeError(f"{place} has two replog.Stored; pass the name and the default to one")
-                fields.append(inner._with_stored(field, hint, stored[0], place) if stored else field)
-            if isinstance(record, Keyed):
-                record.once_required = _once_required(cls, hints, fields)
-            checked = checked_fields(cls) if kind else []
-            fillers = self._fillers(cls, where)
-            has_declarations = fillers or any(field.own_default is not None for field in fields)
-            if has_declarations and has_varying_declaration(cls):
-                raise TypeError(
-                    f"{where}: a value in replog.Stored or replog.dropped of {cls.__name__} must be a constant"
-                )
-            record.define(fields, is_strict=self._is_strict, checked=checked, fillers=fillers)
+            for declared in _keys(cls, hints) if isinstance(record, Keyed) else declared_fields(cls):
+                place = f"{where}: the field {cls.__name__}.{declared.name}"
+                hint, stored = _split_annotation(hints.get(declared.name, declared.hint), place)
+                declared = declared._replace(hint=hint)
+                inner = self.binding(variables.get(_declaring_class(cls, declared.name), {}))
+                for_validator.append((declared, inner))
+                field = inner._field(record, cls, declared, inner.shape(hint, place), place)
+                fields.append(inner._with_stored(field, hint, stored, place))
+            self._define(record, cls, hints, fields, where)
         except BaseException:
             self._records.clear()  # other records may refer to this incomplete one
             raise
         known_classes[cls.__name__] = cls
         return record
+
+    def _field(self, record: Record, cls: type, declared: DeclaredField, shape: Shape, where: str) -> Field:
+        """Return a field of ``record``, with its constraints and its default. ``shape`` is the codec of its type."""
+        name, alias, hint, is_required, default = declared
+        has_input_default = False
+        if self._is_strict:
+            if is_field_info(default):  # as in ``count: int = Field(5, gt=0)``
+                shape = constraints.constrained(shape, [default])
+                has_input_default = has_constant_default(default)
+            if record.validator.takes_raw_input(name):
+                shape = constraints.constrained(shape, [constraints.RAW_INPUT])
+        if is_model(cls):
+            pydantic_models.check_field(cls, shape, where)
+            if self._is_strict:
+                pydantic_models.check_argument_field(hint, where)
+        packed, is_mutable = self._packed_default(hint, shape, default, where)
+        if not isinstance(record, Keyed):  # a default that cannot be packed, such as ``uuid4()``, is always stored
+            is_required = packed is None
+        field = Field(name, alias, shape, is_required, packed, is_mutable, has_input_default)
+        may_vary = isinstance(default, int | float) or default  # ``today().weekday()`` is 0 on Mondays
+        if packed is not None and may_vary and has_varying_default(cls, name):
+            return field._replace(own_default=packed, is_always_stored=True)
+        return field
+
+    def _define(self, record: Record, cls: type, hints: Mapping[str, Any], fields: list[Field], where: str) -> None:
+        """Complete an empty record with its fields, and with the values for its dropped fields."""
+        if isinstance(record, Keyed):
+            record.once_required = _once_required(cls, hints, fields)
+        checked = checked_fields(cls)
+        fillers = self._fillers(cls, where)
+        has_declarations = fillers or any(field.own_default is not None for field in fields)
+        if has_declarations and has_varying_declaration(cls):
+            raise TypeError(f"{where}: a value in replog.Stored or replog.dropped of {cls.__name__} must be a constant")
+        record.define(fields, is_strict=self._is_strict, checked=checked, fillers=fillers)
 
     def _packed_default(self, hint: Any, shape: Shape, default: Any, where: str) -> tuple[bytes | None, bool]:
         """Return a field's packed default, or None if it has none, and whether each record needs a decoded copy."""
@@ -403,9 +424,8 @@ class Resolver:
             field = field._replace(name=stored.name, renamed_to=field.attribute)
             is_text = field.shape.present.name in ("str", "bytes", "UUID")
             if self._is_strict and is_text and is_secret_name(field.attribute) and not is_secret_name(field.name):
-                field = field._replace(
-                    shape=field.shape.with_constraints([SECRET_MARK])
-                )  # a call has only the old name
+                marked = field.shape.with_constraints([SECRET_MARK])  # a call has only the old name
+                field = field._replace(shape=marked)
         if stored.default is ABSENT:
             return field
         packed, _ = self._packed_default(hint, field.shape, stored.default, where)
@@ -467,6 +487,18 @@ def _identity(shape: Shape) -> tuple[Any, ...]:
     return shape.name, repr(limits), *map(_identity, inner)
 
 
+def _split_annotation(hint: Any, where: str) -> tuple[Any, Stored]:
+    """Return the type of a field and its ``Stored``. A field without one gets an empty one, which changes nothing."""
+    if hint is ABSENT:
+        raise TypeError(f"{where} needs a type annotation")
+    match without_stored(hint):
+        case bare, []:
+            return bare, Stored()
+        case bare, [stored]:
+            return bare, stored
+    raise TypeError(f"{where} has two replog.Stored; pass the name and the default to one")
+
+
 def _parameters_of(cls: type) -> tuple[Any, ...]:
     return getattr(cls, "__parameters__", ())
 
@@ -514,7 +546,7 @@ def _literal_values(arguments: Sequence[Any]) -> Iterator[Any]:
     for argument in arguments:
         if _is_alias(argument):
             yield from _literal_values([argument.__value__])
-        elif typing.get_origin(argument) in (typing.Literal, typing.Union, types.UnionType):
+        elif typing.get_origin(argument) in (typing.Literal, typing.Union):
             yield from _literal_values(typing.get_args(argument))
         else:
             yield None if argument is type(None) else argument
@@ -547,12 +579,16 @@ def _literal_text(value: object) -> str:
 def _union(members: list[Shape], where: str) -> Shape:
     flat: dict[str, Shape] = {}
     for member in members:  # a type variable or alias can itself be a union
-        if isinstance(member, (value_codecs.Nullable, value_codecs.Union)):
-            members += [*member.parts, *([NONE] if isinstance(member, value_codecs.Nullable) else [])]
-        elif flat.setdefault(member.name, member).classes != member.classes:
-            raise TypeError(f"{where} is a union of two classes named {member.name}; rename one")
-        else:
-            flat[member.name] = constraints.either(flat[member.name], member)
+        match member:
+            case value_codecs.Nullable():
+                members += [member.present, NONE]
+            case value_codecs.Union():
+                members += member.parts
+            case _:
+                namesake = flat.get(member.name, member)
+                if namesake.classes != member.classes:
+                    raise TypeError(f"{where} is a union of two classes named {member.name}; rename one")
+                flat[member.name] = constraints.either(namesake, member)
     others = [member for member in flat.values() if member is not NONE]
     inner = others[0] if len(others) == 1 else value_codecs.Union(others)
     return value_codecs.Nullable(inner) if NONE.name in flat else inner

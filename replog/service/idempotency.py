@@ -39,12 +39,11 @@ from replog.apply.deploys.versions import (
 from replog.apply.execution.state_access import StagedState
 from replog.apply.idempotency_table import CONFLICT_REPLY, FULL_REPLY, OTHER_VERSION_REPLY, KeyRecord
 from replog.apply.limits import IDEMPOTENCY_LIFETIME_MS
-from replog.service.context import has_cluster_version
 from replog.state_machine import Command
 
 from .calls.methods import ENVELOPE_START, KeyedRequest, Method, decode_envelope, decode_request, encode_result
 from .class_members import Layout, has_migrated_values
-from .context import Frame, entered
+from .context import Frame, entered, has_cluster_version, suppress_all_but
 from .values import value_codecs
 from .values.codec_rules import NEEDS_VERSION_12
 from .values.record_codecs import LOCAL_ERRORS, Record
@@ -142,7 +141,7 @@ def _converted_record(layout: Layout, first: KeyRecord, request: KeyedRequest) -
     form = value_form(layout, request.method, request.version) if 0 < request.version < layout.version else None
     if form is None or has_migrated_values(newest, known.version, layout.version):
         return None
-    try:
+    with suppress_all_but(*LOCAL_ERRORS):
         form.converting.structure(given := decode_request(request.inner).arguments)
         call = msgspec.structs.replace(request, arguments=value_codecs.unpack(pack(newest.unstructure(given))))
         if not _is_same_call(known, call, newest, has_zone_names=True):
@@ -151,10 +150,7 @@ def _converted_record(layout: Layout, first: KeyRecord, request: KeyedRequest) -
             return first
         result = form.converting.result.unstructure(newest.result.structure(value_codecs.unpack(first.reply)[1]))
         return msgspec.structs.replace(first, reply=encode_result(result))
-    except LOCAL_ERRORS:
-        raise
-    except Exception:  # ``up`` or ``down`` refuses a value
-        return None
+    return None  # ``up`` or ``down`` refuses a value
 
 
 def _repeat(first: KeyRecord, state: StagedState) -> bytes:

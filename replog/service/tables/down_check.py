@@ -14,7 +14,7 @@ from itertools import cycle
 from typing import Any, Literal, NoReturn, Protocol
 
 from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ROUND_TRIP_CHECKS
-from replog.service.context import Frame
+from replog.service.context import Frame, suppress_all_but
 from replog.service.values.record_codecs import LOCAL_ERRORS, Keyed, Record
 from replog.service.values.value_codecs import Fixed, Items, Nullable, Pairs, Shape, pack
 
@@ -34,29 +34,21 @@ class ConvertingTable(Protocol):
 
 def round_trip(table: ConvertingTable, data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
     """Return what happens to a stored row that is read and stored again while ``version`` is active."""
-    try:
+    outcome: Literal["kept", "changed", "unreadable"] = "unreadable"
+    with suppress_all_but(*LOCAL_ERRORS):
         as_the_old_code_stores_it = table._converted_up_to(data, version)
         row = table._decode_or_raise(data)
-    except LOCAL_ERRORS:
-        raise
-    except Exception:
-        return "unreadable"
-    try:
-        return "kept" if table._encode_row(row, version) == as_the_old_code_stores_it else "changed"
-    except LOCAL_ERRORS:
-        raise
-    except Exception:
-        return "changed"
+        outcome = "changed"  # also if ``down`` refuses the row
+        if table._encode_row(row, version) == as_the_old_code_stores_it:
+            outcome = "kept"
+    return outcome
 
 
 def reads_back(shape: Shape, written: Any, read: Callable[[], Any]) -> bool:
     """Return whether ``read`` returns the value ``written``. It may spell a number differently, as 1.50 for 1.5."""
-    try:
+    with suppress_all_but(*LOCAL_ERRORS):
         return _is_same(shape, written, read())
-    except LOCAL_ERRORS:
-        raise
-    except Exception:
-        return False
+    return False
 
 
 def _is_same(shape: Shape, one: Any, other: Any) -> bool:

@@ -16,7 +16,13 @@ from typing import Any, Final, NamedTuple, cast
 from replog.apply.deploys.versions import STORED_VALUE_COMPARISONS, UNCONVERTED_JOB_RESULTS, VALUES_FOR_PREVIOUS_CLIENTS
 from replog.service.calls.methods import NO_RESULT, Marker, Method, encode_result
 from replog.service.class_members import Attachable, Layout, has_migrated_values
-from replog.service.context import current_frame, has_cluster_version, note_failed_conversion
+from replog.service.context import (
+    TRANSIENT_ERRORS,
+    current_frame,
+    has_cluster_version,
+    note_failed_conversion,
+    suppress_all_but,
+)
 from replog.service.tables.table import RowMigration, Table
 from replog.service.values.annotations import Replacement
 from replog.service.values.record_codecs import LOCAL_ERRORS, Record
@@ -115,12 +121,9 @@ def kv_method_name(method: Method) -> str:
 
 def converted_none(convert: Callable[[None], Any]) -> Any:
     """Return what a converting codec makes of a stored None. It stays None if the type or the migration refuses it."""
-    try:
+    with suppress_all_but(*LOCAL_ERRORS):
         return convert(None)
-    except LOCAL_ERRORS:
-        raise
-    except Exception:
-        return None
+    return None
 
 
 class UnconvertedResult(NamedTuple):
@@ -203,13 +206,10 @@ class ConvertedMethod(Method):
         if self.name.rpartition(".")[2] not in names or not has_cluster_version(UNCONVERTED_JOB_RESULTS):
             return False
         self.structure({"result": plain})
-        try:
+        with suppress_all_but(*TRANSIENT_ERRORS):
             self.converting.structure({"result": plain})
-        except MemoryError, RecursionError:
-            raise
-        except Exception:
-            return True
-        return False
+            return False
+        return True
 
 
 def _union_members(method: Method) -> set[str]:

@@ -18,9 +18,10 @@ from typing import Any
 from replog.apply.deploys.versions import LOST_FIELD_CHECKS, OMITTED_FIELD_CHECKS, STORED_VALUE_COMPARISONS
 from replog.service.calls.methods import Method, Request, decode_request
 from replog.service.calls.optional_fields import fields_not_in
-from replog.service.context import Frame, has_cluster_version
+from replog.service.context import Frame, has_cluster_version, suppress_all_but
 from replog.service.tables.down_check import reads_back
 from replog.service.tables.table import Table
+from replog.service.values.record_codecs import LOCAL_ERRORS
 from replog.service.values.value_codecs import unpack
 
 from .converted_methods import ConvertedMethod
@@ -87,13 +88,10 @@ def _needs_version(table: Table[Any, Any], data: bytes, version: int) -> bool:
     """Return whether a row holds data that the versions below ``version`` cannot represent."""
     if unpack(data)[0] < version:
         return False
-    try:
+    with suppress_all_but(*LOCAL_ERRORS):
         row = table._decode_row(data)
         restored = table._decode_row(table._encode_row(row, version - 1))
         if has_cluster_version(STORED_VALUE_COMPARISONS) and reads_back(table._codec.row, row, lambda: restored):
             return False  # ``!=`` is true for a NaN, and for a time in a repeated hour
         return bool(restored != row)
-    except MemoryError, OSError, RecursionError:
-        raise
-    except Exception:  # ``down`` refuses the row
-        return True
+    return True  # ``down`` refuses the row

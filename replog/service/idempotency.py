@@ -227,7 +227,7 @@ def _normal(shape: Shape, plain: Any, has_zone_names: bool) -> Any:
             return normal(shape.parts[0], plain)
         case value_codecs.Union():
             name, value = plain
-            return name, normal(next(member for member in shape.parts if member.name == name), value)
+            return name, normal(shape.member(name), value)
         case value_codecs.Items():
             items = [normal(shape.parts[0], item) for item in plain]
             return sorted(set(map(pack, items))) if shape.classes[0] in (set, frozenset) else items

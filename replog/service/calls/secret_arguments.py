@@ -241,7 +241,7 @@ class _Walk:
         match shape, plain:
             case Nullable(), _:
                 return self._value(plain, shape.present, is_secret, is_named)
-            case Union() | Dynamic(), [str(tag), value] if member := _members(shape).get(tag):
+            case Union() | Dynamic(), [str(tag), value] if member := shape.by_name.get(tag):
                 return [tag, self._value(value, member, is_secret, is_named)]
             case Items(), list():
                 return [self._value(item, shape.parts[0], is_secret, is_named) for item in plain]
@@ -274,10 +274,6 @@ class _Walk:
         secret = INT.structure(plain) if cls is msgspec.msgpack.Ext else plain
         blank = self._secrets[secret] = choices[0] if choices else _BLANKS.get(cls, 0)
         return blank
-
-
-def _members(shape: Union | Dynamic) -> Mapping[str, Shape]:
-    return shape.by_name if isinstance(shape, Dynamic) else {member.name: member for member in shape.parts}
 
 
 def _text_of(key: Any) -> Any:

@@ -15,7 +15,7 @@ from typing import Any, Literal, NoReturn, Protocol
 
 from replog.apply.deploys.versions import CHECKED_DOWN_WRITES, ROUND_TRIP_CHECKS
 from replog.service.context import Frame, suppress_all_but
-from replog.service.values.record_codecs import LOCAL_ERRORS, Keyed, Record
+from replog.service.values.record_codecs import LOCAL_ERRORS, Keyed, Record, records_in
 from replog.service.values.value_codecs import Fixed, Items, Nullable, Pairs, Shape, pack
 
 
@@ -69,9 +69,7 @@ def _is_same(shape: Shape, one: Any, other: Any) -> bool:
             if not has_same_keys:
                 return False
             return all(_is_same(shape.parts[1], one[key], other[key]) for key in one)
-    return bool(one == other) and not any(
-        isinstance(part, Record) and not isinstance(part, Keyed) for part in shape.walk()
-    )
+    return bool(one == other) and all(isinstance(record, Keyed) for record in records_in(shape))
 
 
 def write_refusal(frame: Frame, table: ConvertingTable, replaced: bytes | None, data: bytes, row: Any = ...) -> str:

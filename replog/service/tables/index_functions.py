@@ -3,9 +3,9 @@
 import inspect
 from collections.abc import Callable
 from operator import attrgetter, itemgetter
-from types import CodeType
 from typing import Any
 
+from replog.service.values.code_objects import code_objects
 from replog.service.values.lazy_annotations import signature_of
 
 
@@ -16,9 +16,7 @@ def names_used_by(function: Callable[..., Any]) -> list[str]:
     if not inspect.isfunction(function):
         return [str(getattr(function, "__name__", type(function).__name__))]
     names = []
-    codes = [function.__code__]
-    for code in codes:
-        codes += [one for one in code.co_consts if isinstance(one, CodeType)]
+    for code in code_objects(function.__code__):
         names += [*code.co_names, *(one for one in code.co_consts if type(one) is str and one != function.__doc__)]
     return names
 

@@ -21,9 +21,9 @@ from typing_extensions import is_typeddict
 from . import constraints, pydantic_models, value_codecs
 from .codec_rules import Mode, in_mode, is_field_default
 from .field_changes import Stored, dropped_fields, type_of_filler, without_stored
-from .lazy_annotations import annotations_of, unhide_types
+from .lazy_annotations import annotating_class, unhide_types
 from .pydantic_validation import Declaration, IterableAsList, RecordValidator
-from .record_codecs import Field, Keyed, Record
+from .record_codecs import Field, Keyed, Record, records_in
 from .record_kinds import (
     ABSENT,
     DeclaredField,
@@ -327,7 +327,7 @@ class Resolver:
             return value_codecs.Items(made, _hashable(item, where) if made in (set, frozenset) else item, accepted)
         if cls in (dict, frozendict, abc.Mapping, abc.MutableMapping):
             key, value = (self.shape(argument, where) for argument in arguments or (Any, Any))
-            if any(isinstance(part, Record) and part.dropped for part in key.walk()):
+            if any(record.dropped for record in records_in(key)):
                 raise TypeError(f"{where} has a dict key with a dropped field, so two stored keys could become one")
             return value_codecs.Pairs(_hashable(key, where), value, frozendict if cls is frozendict else dict)
         return self._record(cls, arguments, where) if is_record(cls) or is_typeddict(cls) else None
@@ -391,7 +391,7 @@ class Resolver:
             if self._is_strict:
                 pydantic_models.check_argument_field(hint, where)
         packed, is_mutable = self._packed_default(hint, shape, default, where)
-        if not isinstance(record, Keyed):  # a default that cannot be packed, such as ``uuid4()``, is always stored
+        if not isinstance(record, Keyed):  # a value from a factory such as ``uuid4`` must be stored
             is_required = packed is None
         field = Field(name, alias, shape, is_required, packed, is_mutable, has_input_default)
         may_vary = isinstance(default, int | float) or default  # ``today().weekday()`` is 0 on Mondays
@@ -530,7 +530,7 @@ def _declaring_class(cls: type, field: str) -> type:
         hint = cls.__annotations__[field]
         inherited = (base for base in bases if is_typeddict(base) and base.__annotations__.get(field) == hint)
         return next((_declaring_class(base, field) for base in inherited), cls)
-    return next((owner for owner in cls.__mro__ if field in annotations_of(owner)), cls)
+    return annotating_class(cls, field)
 
 
 def _default_of(parameter: Any) -> Any:

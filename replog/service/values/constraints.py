@@ -87,13 +87,17 @@ def _test_predicate(predicate: Callable[[Any], Any], value: Any) -> None:
 
 
 def _is_from(library: str, annotation: object) -> bool:
-    return any(cls.__module__.partition(".")[0] == library for cls in type(annotation).__mro__)
+    return _inherits_from(library, type(annotation))
+
+
+def _inherits_from(library: str, cls: type) -> bool:
+    return any(base.__module__.partition(".")[0] == library for base in cls.__mro__)
 
 
 def is_for_pydantic(annotation: object) -> bool:
     """Return whether a class or an item of ``Annotated`` belongs to pydantic, or defines a schema for it."""
     cls = annotation if isinstance(annotation, type) else type(annotation)
-    is_own = any(one.__module__.partition(".")[0] == "pydantic" for one in cls.__mro__)
+    is_own = _inherits_from("pydantic", cls)
     return is_own or (hasattr(cls, "__get_pydantic_core_schema__") and "pydantic" in sys.modules)
 
 
@@ -198,6 +202,11 @@ def either(first: Shape, second: Shape) -> Shape:
 def needs_check(shape: Shape) -> bool:
     """Return whether ``check`` can refuse a value of this type."""
     return any(part.constraints or part.alternatives or _is_for_pydantic_record(part) for part in shape.walk())
+
+
+def names_to_check(shapes: Mapping[str, Shape]) -> set[str]:
+    """Return the names whose values ``check`` can refuse."""
+    return {name for name, shape in shapes.items() if needs_check(shape)}
 
 
 def _is_for_pydantic_record(shape: Shape) -> bool:

@@ -24,6 +24,11 @@ annotations_of = partial(inspect.get_annotations, format=Format.FORWARDREF)
 _TYPE_CLASSES: Final = (type, ModuleType, typing.TypeAliasType, typing.NewType, typing.TypeVar)
 
 
+def annotating_class(cls: type, name: str) -> type:
+    """Return the first class in the MRO of ``cls`` whose body annotates ``name``, or ``cls`` if there is none."""
+    return next((owner for owner in cls.__mro__ if name in annotations_of(owner)), cls)
+
+
 def resolved(value: Any) -> Any:
     """Return what a lazy import stands for. Return any other value, and an import that fails, unchanged.
 
@@ -40,7 +45,7 @@ def unhide_types(cls: type) -> None:
     for owner in cls.__mro__:
         annotated: list[Any] = [owner, *filter(inspect.isfunction, vars(owner).values())]
         annotated = [one for one in annotated if inspect.isfunction(getattr(one, "__annotate__", None))]
-        scopes = [scope for one in annotated for scope in _class_scopes(one.__annotate__)]
+        scopes = [*_class_scopes(one.__annotate__) for one in annotated]
         were_hidden = [_filter_scope(*scope) for scope in scopes]
         if any(were_hidden):
             for one in annotated:

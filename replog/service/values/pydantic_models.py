@@ -23,7 +23,7 @@ from .ordered_sets import OrderedSet
 from .record_codecs import Field, Record
 from .record_kinds import ABSENT, is_field_info, is_model, model_fields, slot_setter
 from .source_code import SourceCode
-from .value_codecs import SCALARS, Choice, Invalid, Mismatch, Shape, unpack
+from .value_codecs import SCALARS, Choice, Invalid, Mismatch, Shape
 
 _PLAIN_CLASSES: Final[Mapping[str, type]] = {
     "EmailStr": str,
@@ -167,7 +167,7 @@ class ModelRecord(Record):
             return plain  # equal rows, timers and defaults must have one encoding
         given = value.model_fields_set
         omitted = [field for field in self.fields if field.name not in plain]
-        defaults = {field.name: unpack(field.default or b"") for field in omitted if field.attribute in given}
+        defaults = {field.name: field.plain_default for field in omitted if field.attribute in given}
         return dict(sorted((defaults | plain).items())) if defaults else plain
 
     def _check_names(self, value: Any) -> None:

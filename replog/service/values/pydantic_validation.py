@@ -28,9 +28,9 @@ from .codec_rules import Mode, in_mode, mode
 from .ordered_sets import OrderedSet
 from .pydantic_models import origin_of
 from .pydantic_schemas import SKIPPABLE, Validate, recording_skips, validator_of_copies
-from .record_codecs import Keyed, Record
+from .record_codecs import Keyed, Record, records_in
 from .record_kinds import ABSENT, is_field_info, is_model, is_pydantic_dataclass, model_aliases, nested_values
-from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union, unpack
+from .value_codecs import ANY, Choice, Fixed, Invalid, Items, Mismatch, Nullable, Pairs, Shape, Union
 
 _CONFIG: Final = {
     "arbitrary_types_allowed": True,  # for ``tzinfo``
@@ -176,7 +176,7 @@ class Validator:
 
     @cached_property
     def _constrained(self) -> set[str]:
-        return {name for name, shape in self._shapes.items() if constraints.needs_check(shape)}
+        return constraints.names_to_check(self._shapes)
 
 
 class RecordValidator:
@@ -227,7 +227,7 @@ class RecordValidator:
         """The settings of the class's ``@field_validator`` and ``@model_validator`` methods."""
         if found := getattr(self.cls, "__pydantic_decorators__", None):
             return [one.info for one in (*found.field_validators.values(), *found.model_validators.values())]
-        members = (member for owner in self.cls.__mro__ for member in vars(owner).values())
+        members = (*vars(owner).values() for owner in self.cls.__mro__)
         return [one.decorator_info for one in members if type(one).__name__ == "PydanticDescriptorProxy"]
 
     def takes_raw_input(self, field: str = "") -> bool:
@@ -320,7 +320,7 @@ class RecordValidator:
 
     def _check_nested(self, raw: Any) -> None:
         """Check the instances inside raw input that pydantic validates by itself, because it would trust them."""
-        records = {one.classes[0]: one for one in self._record.walk() if isinstance(one, Record)}
+        records = {one.classes[0]: one for one in records_in(self._record)}
         for value in nested_values(raw):
             if not isinstance(value, (dict, tuple)) and (record := records.get(type(value))):
                 constraints.check(record, record.unstructure(value))
@@ -377,7 +377,7 @@ class RecordValidator:
                 if field.name in plain:
                     fields[field.attribute] = field.shape.structure(plain[field.name])
                 elif field.own_default is not None:  # pydantic would fill in another value, or miss the field
-                    fields[field.attribute] = field.shape.structure(unpack(field.default or b""))
+                    fields[field.attribute] = field.shape.structure(field.plain_default)
             if self.is_native:
                 _ask(self._validate_copy if may_skip else self._validate_natively, self.as_input(fields), self._record)
             else:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, Final
 from uuid import UUID
 
-from .record_codecs import Record
+from .record_codecs import Record, records_in
 from .value_codecs import Constraint, Shape
 
 SECRET_MARK: Final = Constraint("secret", True, None)
@@ -72,11 +72,8 @@ def marked_names(parameters: Mapping[str, Shape]) -> frozenset[str]:
 
 def named_shapes(parameters: Mapping[str, Shape]) -> list[tuple[str, Shape]]:
     """Return the parameters and the fields that are nested in them, each with its name."""
-    named = list(parameters.items())
-    for shape in parameters.values():
-        for part in shape.walk():
-            named += part.shapes.items() if isinstance(part, Record) else ()
-    return named
+    fields = (*record.shapes.items() for record in records_in(*parameters.values()))
+    return [*parameters.items(), *fields]
 
 
 def masked_error(text: str, secrets: Iterable[object], public: str = "") -> str:

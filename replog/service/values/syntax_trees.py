@@ -7,6 +7,8 @@ from collections.abc import Collection
 from functools import lru_cache
 from types import CodeType, FunctionType
 
+from .code_objects import code_objects
+
 type FunctionTree = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 parse = lru_cache(maxsize=16)(ast.parse)
@@ -62,10 +64,7 @@ def _functions_by_line(source: str) -> dict[int, list[FunctionTree]]:
 @lru_cache(maxsize=16)
 def _compiled(source: str) -> list[CodeType]:
     """Return the code of a module and of everything in it."""
-    codes = [compile(parse(source), "<source>", "exec", dont_inherit=True)]
-    for code in codes:
-        codes += [one for one in code.co_consts if isinstance(one, CodeType)]
-    return codes
+    return code_objects(compile(parse(source), "<source>", "exec", dont_inherit=True))
 
 
 def _has_instruction(node: ast.expr, code: CodeType) -> bool:

@@ -285,7 +285,7 @@ class Zone(Shape):
             fields = key, (), (0,), ("",), ""
         return self._stored.unstructure(fields)
 
-    def structure(self, plain: Any, _type: object = None) -> Any:
+    def structure(self, plain: Any) -> Any:
         return TimeZone(*self._stored.structure(plain))
 
 

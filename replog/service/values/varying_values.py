@@ -16,7 +16,7 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeIs
 
-from .lazy_annotations import annotations_of, resolved
+from .lazy_annotations import annotating_class, resolved
 from .record_kinds import ABSENT, declared_fields, is_record
 from .syntax_trees import is_application_module, parse
 
@@ -35,7 +35,6 @@ _CLOCKS_BY_DEFAULT: Final[dict[object, int]] = {
 }
 """The functions that read the clock if they get fewer than this many arguments."""
 _FIELD_FUNCTIONS: Final = ("field", "Field", "ib", "attrib")
-_FACTORY_KEYWORDS: Final = ("default_factory", "factory")
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__")
 _NAMED: Final = (ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 _BLOCKS: Final = (ast.If, ast.Try, ast.ExceptHandler, ast.With)
@@ -118,7 +117,7 @@ class _Search:
         return is_application_module(name, [self._package])
 
     def default_varies(self, cls: type, name: str) -> bool:
-        owner = next((one for one in cls.__mro__ if name in annotations_of(one)), cls)
+        owner = annotating_class(cls, name)
         if not self.is_application(owner):
             return False
         scope = _scope_of(owner)
@@ -185,8 +184,7 @@ def _definitions_of(definition: Any) -> tuple[ModuleType, list[_Definition]]:
     except OSError, SyntaxError:
         return module, []
     for name in [] if is_module else definition.__qualname__.replace(".<locals>", "").split("."):
-        statements = (statement for one in found for statement in _flat(one.body))
-        found = [one for one in statements if isinstance(one, _NAMED) and one.name == name]
+        found = [one for one in _statements_in(found) if isinstance(one, _NAMED) and one.name == name]
     return module, found
 
 
@@ -203,7 +201,11 @@ def _source_of(module: ModuleType) -> bytes:
 def _scope_of(definition: Any) -> _Scope:
     """Return the body of a module, class or function."""
     module, definitions = _definitions_of(definition)
-    return _Scope(module, [statement for one in definitions for statement in _flat(one.body)])
+    return _Scope(module, _statements_in(definitions))
+
+
+def _statements_in(definitions: Iterable[_Definition]) -> list[ast.AST]:
+    return [*_flat(one.body) for one in definitions]
 
 
 def _flat(nodes: Iterable[ast.AST]) -> list[ast.AST]:
@@ -264,10 +266,11 @@ def _default_in(value: ast.expr) -> Iterator[ast.expr]:
         return
     yield from value.args[:1]
     for keyword in value.keywords:
-        if keyword.arg == "default":
-            yield keyword.value
-        elif keyword.arg in _FACTORY_KEYWORDS:
-            yield ast.Call(keyword.value)
+        match keyword.arg:
+            case "default":
+                yield keyword.value
+            case "default_factory" | "factory":
+                yield ast.Call(keyword.value)
 
 
 def _is_field_call(node: ast.AST) -> TypeIs[ast.Call]:
@@ -285,10 +288,9 @@ def _assignments_to_field(cls: type, name: str) -> Iterator[tuple[_Scope, ast.ex
                 match statement:
                     case ast.Return(ast.expr() as value) if is_default:
                         yield body, value
+                    # The second form is that of ``object.__setattr__(self, "id", value)``.
                     case ast.Assign([ast.Attribute(_, target)], value) | ast.Expr(
-                        ast.Call(
-                            _, [*_, ast.Constant(target), value]
-                        )  # as in ``object.__setattr__(self, "id", value)``
+                        ast.Call(_, [*_, ast.Constant(target), value])
                     ) if target == name and method.name in _CONSTRUCTORS:
                         yield body, value
     yield from ((scope, value) for value in _defaults(scope, name))

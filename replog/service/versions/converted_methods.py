@@ -26,7 +26,7 @@ from replog.service.context import (
 from replog.service.tables.table import RowMigration, Table
 from replog.service.values.annotations import Replacement
 from replog.service.values.record_codecs import LOCAL_ERRORS, Record
-from replog.service.values.value_codecs import Choice, Nullable, Shape, Union
+from replog.service.values.value_codecs import Choice, Nullable, Shape, Union, parts_of
 
 STORED_NONE: Final = sentinel("STORED_NONE")
 """What ``KV.compare_and_set`` gets for an expected value that ``up`` turns into None."""
@@ -213,8 +213,8 @@ class ConvertedMethod(Method):
 
 
 def _union_members(method: Method) -> set[str]:
-    shapes = (part for shape in (*method.parameters.values(), method.result) for part in shape.walk())
-    return {member.name for shape in shapes if isinstance(shape, Union) for member in shape.parts}
+    shapes = parts_of(*method.parameters.values(), method.result)
+    return {*shape.by_name for shape in shapes if isinstance(shape, Union)}
 
 
 def add_converted_methods(layout: Layout) -> None:
@@ -291,7 +291,7 @@ def _conversions(layout: Layout, until: int) -> list[_Conversion]:
         same = [one for one in classes if one.hints == hints]
         # If a class replaces different types in two tables, nothing says which of them a method had.
         if all(one.migrations[0].old == same[0].migrations[0].old for one in same):
-            found.append(same[0]._replace(tables=[table for one in same for table in one.tables]))
+            found.append(same[0]._replace(tables=[*one.tables for one in same]))
     return found
 
 

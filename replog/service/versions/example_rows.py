@@ -98,4 +98,4 @@ def _scalar(shape: Shape, style: _Style, number: int) -> object:
         timedelta: days,
         tzinfo: UTC,
     }
-    return next((scalars[cls] for cls in shape.classes if cls in scalars), text)
+    return scalars.get(shape.first_class, text)

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from replog.service.calls.methods import Method
-from replog.service.calls.optional_fields import fields_not_in, maps_in, may_be_record, records_in
-from replog.service.values.record_codecs import Record
+from replog.service.calls.optional_fields import fields_not_in, maps_in, may_be_record
+from replog.service.values.record_codecs import Record, records_in
 from replog.service.values.value_codecs import Shape, Union, pack, unpack
 
 
@@ -25,7 +25,8 @@ class OmittedFieldCheck:
         self._method = method
         self._omitted = set(fields_not_in(method.parameters, named))
         maps = maps_in(arguments.values())
-        self._sent = {record.classes[0]: _sent_values(record, maps) for record in records_in(method.parameters)}
+        records = records_in(*method.parameters.values())
+        self._sent = {record.classes[0]: _sent_values(record, maps) for record in records}
         """For each record class of the parameters, the packed values of the fields that all its arguments have."""
 
     def check(self, table_name: str, shape: Shape, old: Any, new: Any) -> None:

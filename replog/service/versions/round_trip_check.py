@@ -88,7 +88,7 @@ def _written_rows(frame: Frame) -> Iterator[tuple[Table[Any, Any], bytes, bytes 
 def _has_set_converted_timer(frame: Frame) -> bool:
     """Return whether the command has set a timer whose arguments hold a row that went through ``down``."""
     names = {decode_request(timer.payload).method for timer in frame.staged.timer_writes.values() if timer is not None}
-    forms = (form for name in names & frame.layout.methods.keys() for form in frame.layout.methods[name].forms())
+    forms = (*frame.layout.methods[name].forms() for name in names & frame.layout.methods.keys())
     return any(isinstance(form, ConvertedMethod) and form.argument_tables for form in forms)
 
 

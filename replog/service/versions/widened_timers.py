@@ -58,13 +58,13 @@ def _spelled(shape: Shape, plain: Any, place: _Place, was_int: Callable[[_Place]
             return INT.unstructure(int(plain)) if plain.is_integer() and was_int(place) else plain
         case Record():
             place = (*place[: place.index(shape)], shape) if shape in place else (*place, shape)
-            fields = {field.name: field.shape for field in shape.fields}
+            fields = shape.shapes
             return {key: inner(fields[key], value, key) if key in fields else value for key, value in plain.items()}
         case value_codecs.Nullable():
             return inner(shape.parts[0], plain, 0)
         case value_codecs.Union():
             tag, value = plain
-            return tag, inner(next(member for member in shape.parts if member.name == tag), value, tag)
+            return tag, inner(shape.member(tag), value, tag)
         case value_codecs.Items():
             items = [inner(shape.parts[0], item, 0) for item in plain]
             return sorted(items, key=value_codecs._sort_key) if shape.classes[0] in (set, frozenset) else items

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from replog.service.calls.methods import Method
 from replog.service.calls.parameter_defaults import as_written
-from replog.service.schema.code_objects import code_objects
 from replog.service.timer_calls import has_other_parameters
+from replog.service.values.code_objects import code_objects
 
 from .comparison import Comparison, is_library
 

@@ -55,16 +55,16 @@ def as_written(function: Any) -> Any:
 
 def _supplier(function: Callable[..., Any], name: str, default: Any) -> Callable[[], Any]:
     """Return a function that returns the replaced default, or raises ``TypeError`` if only a caller can supply it."""
-    if is_field_info(default) and not has_constant_default(default):
-        reason = "has no default" if default.is_required() else "has a default factory, which replicas cannot run"
+    if is_field_info(default):
+        if not has_constant_default(default):
+            reason = "has no default" if default.is_required() else "has a default factory, which replicas cannot run"
 
-        def refuse() -> NoReturn:
-            raise TypeError(f"{function.__qualname__} needs the argument {name}, whose Field {reason}")
+            def refuse() -> NoReturn:
+                raise TypeError(f"{function.__qualname__} needs the argument {name}, whose Field {reason}")
 
-        return refuse
-    value = _with_ordered_sets(
-        default.get_default(call_default_factory=True) if is_field_info(default) else default, {}
-    )
+            return refuse
+        default = default.get_default(call_default_factory=True)
+    value = _with_ordered_sets(default, {})
     return functools.partial(copy.deepcopy, value) if any(mutable_ids(value)) else lambda: value
 
 

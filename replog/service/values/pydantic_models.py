@@ -25,12 +25,12 @@ from .record_kinds import ABSENT, is_field_info, is_model, model_fields, slot_se
 from .source_code import SourceCode
 from .value_codecs import SCALARS, Choice, Invalid, Mismatch, Shape
 
-_PLAIN_CLASSES: Final[Mapping[str, type]] = {
-    "EmailStr": str,
-    **dict.fromkeys(("PastDate", "FutureDate"), date),
-    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
+_PLAIN_SHAPES: Final[Mapping[str, Shape]] = {
+    "EmailStr": SCALARS[str],
+    **dict.fromkeys(("PastDate", "FutureDate"), SCALARS[date]),
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), SCALARS[datetime]),
 }
-"""The classes of pydantic that only stand for a check, with the class that their values have."""
+"""The classes of pydantic that only stand for a check, with the codec of their values."""
 _SECRET_CLASSES: Final[Mapping[str, type]] = {"SecretStr": str, "SecretBytes": bytes}
 _DECODING: Final = ("Json", "EncodedBytes", "EncodedStr")
 """The items of ``Annotated`` that decode their input, and so refuse or change their own output."""
@@ -50,14 +50,15 @@ def referenced_model(reference: str, models: Iterable[Any]) -> Any:
     """
     schemas = [model.__pydantic_core_schema__ for model in models]
     for schema in schemas:
-        if isinstance(schema, dict) and schema.get("ref") == reference:
-            while schema["type"] != "model":  # a validator wraps the model
-                schema = schema["schema"]
-            return schema["cls"]
-        if isinstance(schema, dict):
-            schemas += schema.values()
-        elif isinstance(schema, list):
-            schemas += schema
+        match schema:
+            case dict() if schema.get("ref") == reference:
+                while schema["type"] != "model":  # a validator wraps the model
+                    schema = schema["schema"]
+                return schema["cls"]
+            case dict():
+                schemas += schema.values()
+            case list():
+                schemas += schema
     return None
 
 
@@ -240,8 +241,7 @@ def _default_of(field: dataclasses.Field[Any]) -> Any:
 
 def stored_scalar(cls: type) -> Shape | None:
     """Return the codec for a class of pydantic such as ``EmailStr``, or None for any other class."""
-    plain_class = _PLAIN_CLASSES.get(cls.__name__) if cls.__module__.startswith("pydantic.") else None
-    return None if plain_class is None else SCALARS[plain_class]
+    return _PLAIN_SHAPES.get(cls.__name__) if cls.__module__.startswith("pydantic.") else None
 
 
 def secret_text(cls: type) -> Shape | None:

@@ -280,9 +280,9 @@ class RecordValidator:
                 return self._rebuilt(value)
             constraints.check(record, record.unstructure(value))
             return value
-        if self.is_native and is_input:
-            return _ask(self._validate_natively, value, record)
         if self.is_native:
+            if is_input:
+                return _ask(self._validate_natively, value, record)
             self._check_nested(value)
             return handler(value)
         if issubclass(cls, tuple) and isinstance(value, (tuple, list)) and len(value) <= len(self._record.shapes):
@@ -378,19 +378,23 @@ class RecordValidator:
                     fields[field.attribute] = field.shape.structure(plain[field.name])
                 elif field.own_default is not None:  # pydantic would fill in another value, or miss the field
                     fields[field.attribute] = field.shape.structure(field.plain_default)
-            if self.is_native:
-                _ask(self._validate_copy if may_skip else self._validate_natively, self.as_input(fields), self._record)
+            if may_skip:
+                _ask(self._validate_copy, self.as_input(fields), self._record)
+            elif self.is_native:
+                _ask(self._validate_natively, self.as_input(fields), self._record)
             else:
-                _ask(self._validate_copy if may_skip else self._adapter.validate_python, fields, self._record)
+                _ask(self._adapter.validate_python, fields, self._record)
 
         try:
             refusing_on_error(validate, False)
         except _Refused as error:
             with recording_skips() as skips:
                 refusing_on_error(validate, True)
-            if "context" in skips and mode.get() is Mode.INPUT:  # no program has validated it with a context
-                raise
-            if "context" not in skips and not isinstance(error.__cause__, SKIPPABLE):  # as from its own ``__init__``
+            if "context" in skips:
+                is_excused = mode.get() is not Mode.INPUT  # no program has validated JSON with a context
+            else:
+                is_excused = isinstance(error.__cause__, SKIPPABLE)  # unlike a refusal by its own ``__init__``
+            if not is_excused:
                 raise
 
 

@@ -177,12 +177,15 @@ def nested_values(value: Any) -> list[Any]:
     found = [value]
     seen = {id(value)}
     for one in found:
-        if isinstance(one, (list, tuple, set, frozenset, *_DICTS)):
-            items = [*one, *(one.values() if isinstance(one, _DICTS) else ())]
-        elif type(one) in SCALARS:
-            items = []
-        else:
-            items = [getattr(one, field.name, None) for field in declared_fields(type(one))]
+        match one:
+            case _ if type(one) in SCALARS:
+                continue
+            case dict() | frozendict():
+                items = [*one, *one.values()]
+            case list() | tuple() | set() | frozenset():
+                items = list(one)
+            case _:
+                items = [getattr(one, field.name, None) for field in declared_fields(type(one))]
         for item in items:
             if id(item) not in seen:
                 seen.add(id(item))
@@ -315,11 +318,11 @@ def constant_of(factory: Callable[[], Any]) -> Any:
 
     A built-in container class qualifies, as does a lambda that uses no names, and a record class with such defaults.
     """
-    if isinstance(factory, type) and is_record(factory):
-        is_constant = all(field.default is not ABSENT for field in declared_fields(factory))
-    elif isinstance(factory, types.FunctionType):
-        code = factory.__code__
-        is_constant = not (code.co_names or code.co_freevars or code.co_argcount)
-    else:
-        is_constant = (getattr(factory, "__origin__", factory)) in (list, dict, tuple, set, frozenset, *SCALARS)
+    match factory:
+        case type() if is_record(factory):
+            is_constant = all(field.default is not ABSENT for field in declared_fields(factory))
+        case types.FunctionType(__code__=code):
+            is_constant = not (code.co_names or code.co_freevars or code.co_argcount)
+        case _:
+            is_constant = getattr(factory, "__origin__", factory) in (list, dict, tuple, set, frozenset, *SCALARS)
     return factory() if is_constant else ABSENT

@@ -65,13 +65,14 @@ class _YearlyRule:
         self._changes: list[tuple[str, int, tuple[int, str]]] = []
         """The day of each change, the seconds from that day's start in UTC, and the offset and name from then on."""
         standard_s = self._standard[0]
-        summer_s = -_seconds(summer_west) if summer_west else standard_s + 3600
+        _check_offsets([standard_s])
         if summer_name:
+            summer_s = -_seconds(summer_west) if summer_west else standard_s + 3600
+            _check_offsets([summer_s])
             self._changes = [
                 (start_day, _seconds(start_time or "2") - standard_s, (summer_s, summer_name.strip("<>"))),
                 (end_day, _seconds(end_time or "2") - summer_s, self._standard),
             ]
-        _check_offsets([standard_s, summer_s] if summer_name else [standard_s])
 
     def period_at(self, time_s: int) -> Period:
         if not self._changes:
@@ -207,12 +208,18 @@ class TimeZone(tzinfo):
 
 def with_rules(zone: object) -> TimeZone:
     """Return a ``TimeZone`` for a ``ZoneInfo`` or a fixed offset. Raise ``Mismatch`` if there is none."""
-    if isinstance(zone, TimeZone):
-        return zone
-    if isinstance(zone, timezone) and not zone.utcoffset(None) % SECOND:
-        return TimeZone(str(zone), (), (zone.utcoffset(None) // SECOND,), (str(zone),), "")
-    if not isinstance(zone, zoneinfo.ZoneInfo):
-        raise Mismatch("a zoneinfo.ZoneInfo or a datetime.timezone", zone)
+    match zone:
+        case TimeZone():
+            return zone
+        case timezone() if not zone.utcoffset(None) % SECOND:
+            return TimeZone(str(zone), (), (zone.utcoffset(None) // SECOND,), (str(zone),), "")
+        case zoneinfo.ZoneInfo():
+            return _with_rules_of_host(zone)
+    raise Mismatch("a zoneinfo.ZoneInfo or a datetime.timezone", zone)
+
+
+def _with_rules_of_host(zone: zoneinfo.ZoneInfo) -> TimeZone:
+    """Read a zone's rules from this host's files. Raise ``Invalid`` if that fails, or is not allowed here."""
     if running.get(None) is not None and not follows_rule(NODE_TIME_ZONES):
         raise Invalid(
             "is a ZoneInfo from this node's files, which may differ between replicas; take the zone from the caller, "

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from .calls.methods import MARKER_ATTRIBUTE, check_since
+from .calls.methods import MARKER_ATTRIBUTE, check_not_static, check_plain_method, check_since
 from .class_members import Attachable, Layout
 from .context import Frame
 
@@ -49,20 +49,15 @@ class Handler(NamedTuple):
 
     def accepts(self, count: int) -> bool:
         """Return whether the method can be called with ``count`` arguments after ``self``."""
-        return _accepts(self.function, count)
+        inner = inspect.unwrap(self.function)
+        code = inner.__code__
+        required_count = code.co_argcount - len(inner.__defaults__ or ())
+        is_variadic = bool(code.co_flags & inspect.CO_VARARGS)
+        return bool(required_count <= count + 1 and (count < code.co_argcount or is_variadic))
 
     def run(self, frame: Frame, *arguments: object) -> None:
         """Call the method. A service has no instance state, so any instance serves as ``self``."""
         self.function(object.__new__(frame.layout.cls) if self.owner is None else self.owner, *arguments)
-
-
-def _accepts(function: Callable[..., Any], count: int) -> bool:
-    inner = inspect.unwrap(function)
-    code = inner.__code__
-    defaults = inner.__defaults__ or ()
-    is_variadic = bool(code.co_flags & inspect.CO_VARARGS)
-    required_count = code.co_argcount - len(defaults)
-    return bool(required_count <= count + 1 and (count < code.co_argcount or is_variadic))
 
 
 def mark_handler[F: Callable[..., Any]](function: F, part: Attachable, event: str, since: int) -> F:
@@ -73,11 +68,7 @@ def mark_handler[F: Callable[..., Any]](function: F, part: Attachable, event: st
         ValueError: ``since`` is not a version.
     """
     check_since(since)
-    if not inspect.isfunction(function):
-        raise TypeError(f"{event} must decorate an ordinary method, not {function!r:.100}")
-    lazy = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR | inspect.CO_GENERATOR
-    if function.__code__.co_flags & lazy:
-        raise TypeError(f"{function.__qualname__} must be a plain function: no async def, no yield")
+    check_plain_method(function, event)
     vars(function)[_ATTRIBUTE] = [*vars(function).get(_ATTRIBUTE, ()), _Mark(part, event, since)]
     return function
 
@@ -118,8 +109,7 @@ def _declared(cls: type, owner: Attachable | None) -> Iterator[Handler]:
     members = [*vars(base).items() for base in reversed(cls.__mro__)]
     by_name: dict[str, dict[_Subject, Handler]] = {}
     for name, value in members:
-        if hasattr(getattr(value, "__func__", None), _ATTRIBUTE):
-            raise TypeError(f"{value.__func__.__qualname__} must be an ordinary method, not static or a classmethod")
+        check_not_static(value, _ATTRIBUTE)
         if not inspect.isfunction(value):
             by_name.pop(name, None)
         elif marks := vars(value).get(_ATTRIBUTE):

@@ -86,8 +86,8 @@ def run_once(
         raise ValueError("idempotency keys are not available until you run `replog upgrade finalize`")
     key = _hash(request.scope, request.key)
     first: KeyRecord | None = state.find_key_record(key, time_ms)
-    first_call = None if first is None else _decode_fingerprint(first.fingerprint)
-    if first_call is not None:
+    if first is not None:
+        first_call = _decode_fingerprint(first.fingerprint)
         is_keyed = first_call.is_keyed  # a deploy may have added or removed a mark since
     else:
         has_secret = bool(layout.secret_arguments.blank(request.inner).secrets)
@@ -99,7 +99,6 @@ def run_once(
     caller = request.version or version
     call = _Fingerprint(as_sent, request.method, arguments, caller, request.compatible_since, is_keyed)
     if first is not None:
-        assert first_call is not None
         if method and call.version < first_call.compatible_since and state.versions.cluster >= CONVERTED_REPEATS:
             with entered(Frame(layout.at(version), state, version, None)) as frame:
                 if (converted := _converted_record(frame.layout, first, request)) is not None:

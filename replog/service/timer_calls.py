@@ -59,9 +59,10 @@ def prepare_timer(frame: Frame, method: Method, args: tuple[Any, ...], kwargs: d
         raise TypeError(f"a timer must run a @replog.command of this service, and {method.name} is not one")
     older: list[Method] = []
     if method.name not in frame.layout.simple_methods:
-        version = min(version, method.until - 1) if method.until else version
-        forms = frame.layout.methods[method.name].forms_at(version)
-        method, older = _encoder(method, forms[0]) if forms else method, [form for form in forms[1:] if form.until]
+        version = method.last_version(version)
+        if forms := frame.layout.methods[method.name].forms_at(version):
+            method = _encoder(method, forms[0])
+            older = [form for form in forms[1:] if form.until]
     names, payload = _encode(frame, method, args, kwargs)
     name, *earlier_names = names
     for form in older:

@@ -82,8 +82,8 @@ def write_refusal(frame: Frame, table: ConvertingTable, replaced: bytes | None, 
     if not table._awaits_activation(frame.version):
         return ""
     # No command can have used a row that ``up`` refuses. Overwriting it is how an application repairs it.
-    is_checked = replaced is not None and frame.state.versions.cluster >= ROUND_TRIP_CHECKS
-    if is_checked and round_trip(table, replaced or b"", frame.version) == "changed":
+    is_checked = frame.state.versions.cluster >= ROUND_TRIP_CHECKS
+    if is_checked and replaced is not None and round_trip(table, replaced, frame.version) == "changed":
         return (
             f"the stored row has a value that down= does not restore, so a rollback from version "
             f"{frame.layout.version} would lose it; activate that version first, or delete the row"

@@ -3,7 +3,6 @@
 Every process makes the same rows. The application may refuse them, which says nothing about its code.
 """
 
-from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
@@ -35,16 +34,15 @@ _STYLES: Final = (
 )
 
 
-def example_rows(table: StoredTable, version: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield a few stored keys and rows, as ``version`` of the service could have written them."""
+def example_rows(table: StoredTable, version: int) -> list[tuple[bytes, bytes]]:
+    """Return a few stored keys and rows, as ``version`` of the service could have written them."""
+    rows = []
     for style in _STYLES:
-        row = None
         with suppress(Exception):  # the type has no example, or its key class refuses it
             key = table.key_shape.structure(_plain(table.key_shape, style))
             plain = _plain(table.row_shape(version), style)
-            row = table.stored_key(key), pack((table.row_version_at(version), plain))
-        if row is not None:
-            yield row
+            rows.append((table.stored_key(key), pack((table.row_version_at(version), plain))))
+    return rows
 
 
 def _plain(shape: Shape, style: _Style, number: int = 1, depth: int = 0) -> Any:

@@ -44,7 +44,7 @@ type _Entry = tuple[bytes, bytes]
 
 def fingerprints(layout: Layout, version: int) -> dict[bytes, str | None]:
     """Return the fingerprint of each index that a write maintains while ``version`` is active, by its prefix."""
-    return {index.prefix: index.fingerprint for index in _maintained(layout, version)}
+    return {index.prefix: index.fingerprint for index in layout.indexes_at(version)}
 
 
 def records(frame: Frame, wrong: tuple[str, ...], prepared_from: int) -> tuple[IndexRecord, ...]:
@@ -59,7 +59,7 @@ def records(frame: Frame, wrong: tuple[str, ...], prepared_from: int) -> tuple[I
     before = {one.prefix: one for one in (_unlogged_records(frame) if logged is None else logged)}
     prepared = {StoredIndex(one).prefix for one in frame.layout.rebuilt_indexes(prepared_from, frame.version)}
     after = {prefix: replace(one, state=IndexState.REMOVED) for prefix, one in before.items() if _has(frame, prefix)}
-    for index in _maintained(frame.layout, frame.version):
+    for index in frame.layout.indexes_at(frame.version):
         is_empty = not (_has(frame, index.table.prefix) or _has(frame, index.prefix))
         if index.name in wrong:
             state = IndexState.INCOMPLETE
@@ -91,17 +91,13 @@ def _unlogged_records(frame: Frame) -> Iterator[IndexRecord]:
             name = entry[0].partition(b"/")[0]
             yield IndexRecord(name + b"/", name.decode(errors="replace"), None, False, IndexState.REMOVED)
             start = name + b"0"  # the character after "/"
-    for index in _maintained(frame.layout, frame.version):
+    for index in frame.layout.indexes_at(frame.version):
         if not index.has_items and _has(frame, index.prefix):  # the leader has compared its first rows
             yield _record(index, IndexState.READY)
 
 
 def _record(index: StoredIndex, state: IndexState) -> IndexRecord:
     return IndexRecord(index.prefix, index.name, index.fingerprint, index.has_items, state)
-
-
-def _maintained(layout: Layout, version: int) -> list[StoredIndex]:
-    return [index for index in map(StoredIndex, layout.at(version).indexes) if index.since <= version]
 
 
 def _has(frame: Frame, prefix: bytes) -> bool:
@@ -126,7 +122,7 @@ def build_step(frame: Frame, cursor: bytes, has_run_last_step: bool, is_late: Ca
 def _ranges(frame: Frame, record: IndexRecord) -> list[KeyRange]:
     if record.state is IndexState.REMOVED:
         return migration.cleanups(frame, [record.prefix])
-    index = next(one for one in _maintained(frame.layout, frame.version) if one.prefix == record.prefix)
+    index = next(one for one in frame.layout.indexes_at(frame.version) if one.prefix == record.prefix)
     if index.has_items:
         ranges = [KeyRange(index.prefix, partial(delete_if_stale, frame, index))]
     else:

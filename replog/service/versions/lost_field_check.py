@@ -17,7 +17,7 @@ from typing import Any
 
 from replog.apply.deploys.versions import LOST_FIELD_CHECKS, OMITTED_FIELD_CHECKS, STORED_VALUE_COMPARISONS
 from replog.service.calls.methods import Method, Request, decode_request
-from replog.service.calls.optional_fields import fields_not_in
+from replog.service.calls.optional_fields import fields_not_in, maps_in
 from replog.service.context import Frame, has_cluster_version, suppress_all_but
 from replog.service.tables.down_check import reads_back
 from replog.service.tables.table import Table
@@ -41,8 +41,9 @@ def check_lost_fields(frame: Frame, method: Method, request: Request, data: byte
                 if _needs_version(table, old, method.until) and not _needs_version(table, new, method.until):
                     raise _refusal(method, table, f"data that version {method.until - 1} of the service does not have")
     _check_omitted_fields(frame, method, request, data)
-    is_known = type(request.fields) is bytes and request.fields != method.optional_fields
-    for cls, field in fields_not_in(method.parameters, request.fields) if is_known else ():
+    if type(request.fields) is not bytes or request.fields == method.optional_fields:
+        return
+    for cls, field in fields_not_in(method.parameters, request.fields):
         for table in frame.layout.tables.values():
             if any(cls in shape.classes for shape in table._codec.row.walk()):
                 for old, new in _overwritten(frame, table):
@@ -79,9 +80,7 @@ def _overwritten(frame: Frame, table: Table[Any, Any]) -> Iterator[tuple[bytes, 
 
 def _count(plain: Any, field: str) -> int:
     """Count the records in a row that store ``field``. Only records are maps, and they leave out their defaults."""
-    if type(plain) is dict:
-        return (field in plain) + sum(_count(value, field) for value in plain.values())
-    return sum(_count(item, field) for item in plain) if type(plain) is list else 0
+    return sum(field in record for record in maps_in([plain]))
 
 
 def _needs_version(table: Table[Any, Any], data: bytes, version: int) -> bool:

@@ -51,14 +51,8 @@ class TableReads:
         self._new = new
         dropped = layout.at(old).tables.keys() - self._layout.tables.keys()
         self._converted = layout.converted_tables(old, new)
-        before, after = (
-            {
-                name_of(index.prefix): bytecode_of(index)
-                for index in map(StoredIndex, layout.at(at).indexes)
-                if index.since <= at
-            }
-            for at in (old, new)
-        )
+        before = _index_functions(layout, old)
+        after = _index_functions(layout, new)
         self._changing_indexes = {
             name
             for name in before | after
@@ -87,23 +81,23 @@ class TableReads:
                     f"{subject} {min(converted)}, and would have another result once that table is migrated too; read "
                     "it through the new class, or migrate it in a later version"
                 )
-        indexes = self._preparation.indexes_of(table.name)
-        for other in self._with_other_values(state, table.name, row) if indexes else ():
-            for index, entry, other_entry in zip(indexes, shown.entries, other.entries, strict=True):
-                if entry != other_entry or _names_changed_field(index, shown, other):
-                    raise FaultyConversion(
-                        f"the index {index.name} depends on what is read from {names}, so a write there would make it "
-                        "wrong; store that value in the row first, and index it in a later version"
-                    )
-        self.warnings[table.name] = (
+        warning = (
             f"{subject} {names}. It sees that table as it is at each conversion, so a write there changes the rows "
             "that are not migrated yet"
         )
-        if indexes:
-            self.warnings[table.name] += (
+        if indexes := self._preparation.indexes_of(table.name):
+            for other in self._with_other_values(state, table.name, row):
+                for index, entry, other_entry in zip(indexes, shown.entries, other.entries, strict=True):
+                    if entry != other_entry or _names_changed_field(index, shown, other):
+                        raise FaultyConversion(
+                            f"the index {index.name} depends on what is read from {names}, so a write there would make "
+                            "it wrong; store that value in the row first, and index it in a later version"
+                        )
+            warning += (
                 f". If the index {' or '.join(index.name for index in indexes)} uses what is read, run `replog upgrade "
                 "reindex` after the migration"
             )
+        self.warnings[table.name] = warning
 
     def _with_other_values(self, state: Reader, name: str, row: tuple[bytes, bytes]) -> Iterator[ConvertedRow]:
         """Yield what each probe makes of a row, unless the conversion refuses the made-up values or does not end."""
@@ -132,6 +126,11 @@ class TableReads:
             with suppress(Exception), entered(Frame(self._layout, state, self._new, None)):
                 return self._layout.stored_tables[name].converted_up_to(value, self._new)
         return value
+
+
+def _index_functions(layout: Layout, version: int) -> dict[str, object]:
+    """Return the bytecode of each index function of a version, by ``table#index``."""
+    return {name_of(index.prefix): bytecode_of(index) for index in layout.indexes_at(version)}
 
 
 def _names_changed_field(index: StoredIndex, one: ConvertedRow, other: ConvertedRow) -> bool:

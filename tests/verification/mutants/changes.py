@@ -35,7 +35,7 @@ MUTANTS = (
         "last[0][0] if",
         TRIAL_TESTS,
     ),
-    _mutant("a trial makes up no rows", TRIAL, "list(example_rows(table, self._old))", "[]", TRIAL_TESTS),
+    _mutant("a trial makes up no rows", TRIAL, "example_rows(table, self._old)", "[]", TRIAL_TESTS),
     _mutant(
         "the leader does not wait for the members' samples",
         TRIALS,

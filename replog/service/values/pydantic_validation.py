@@ -391,10 +391,9 @@ class RecordValidator:
             with recording_skips() as skips:
                 refusing_on_error(validate, True)
             if "context" in skips:
-                is_excused = mode.get() is not Mode.INPUT  # no program has validated JSON with a context
-            else:
-                is_excused = isinstance(error.__cause__, SKIPPABLE)  # unlike a refusal by its own ``__init__``
-            if not is_excused:
+                if mode.get() is Mode.INPUT:  # no program has validated it with a context
+                    raise
+            elif not isinstance(error.__cause__, SKIPPABLE):  # as from its own ``__init__``
                 raise
 
 

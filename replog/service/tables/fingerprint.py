@@ -7,7 +7,15 @@ name, and a library only by its name.
 Both possible errors are tolerated. If the fingerprint changes needlessly, the leader compares the index with its rows
 (X3). If it misses a change, the background check finds that later (X6). The first costs less, so doubtful cases count.
 
-An *outline* is the form of code or of a value that is hashed: nested lists and tuples of strings and numbers.
+An *outline* is the form of code or of a value that is hashed: nested lists and tuples of strings and numbers. It is a
+normal form, so ``lambda user: user.email`` and ``attrgetter("email")`` have the same one. The log stores fingerprints,
+so a change to any outline makes the leader compare those indexes with their rows.
+
+``_Outliner`` builds it with three groups of methods, which call each other:
+
+- ``_of_value`` outlines a Python object: data by its contents, and a function of the application by its source.
+- ``_of_node`` outlines that source. It replaces each constant name with ``_of_value`` of what the name stands for.
+- ``_of_attribute`` outlines everything that ``x.name`` may mean, because the class of ``x`` is unknown.
 """
 
 import ast
@@ -32,9 +40,9 @@ from uuid import UUID
 import attrs
 
 from replog.service.values.lazy_annotations import resolved
-from replog.service.values.record_codecs import Record
+from replog.service.values.record_codecs import Record, records_in
 from replog.service.values.syntax_trees import FunctionTree, function_tree, is_application_module
-from replog.service.values.value_codecs import Shape
+from replog.service.values.value_codecs import Shape, parts_of
 
 RECIPE_FINGERPRINT: Final = "recipe-1"
 """Stands for every index of a recipe. Raise its number if one of them gets other entries for existing rows."""
@@ -65,7 +73,7 @@ def fingerprint_of(function: Callable[..., Any], key: Shape, row: Shape, *, has_
     modules = map(_module_of, (function, *row.classes))
     packages = {module.partition(".")[0] for module in modules} - sys.stdlib_module_names
     try:
-        outline = _Outliner(packages, [*key.walk(), *row.walk()]).settled_outline(function)
+        outline = _Outliner(packages, key, row).settled_outline(function)
     except Exception:  # also from an object that cannot be inspected, which must not stop a node
         return None
     return _digest((outline, has_items, _tuple_fields([key, row])))
@@ -104,6 +112,7 @@ class _Scope(NamedTuple):
         return _Scope([*self.variables, *dict.fromkeys(_bound_names(node))], self.values)
 
     def number(self, name: str) -> int:
+        """Return the position of the innermost variable of this name, which stands for the name in an outline."""
         return max(position for position, variable in enumerate(self.variables) if variable == name)
 
 
@@ -113,14 +122,14 @@ class _Outliner:
     The class of ``row`` in ``row.total`` is unknown, so the attribute stands for that member of each known class.
     """
 
-    def __init__(self, packages: set[str], shapes: list[Shape]) -> None:
+    def __init__(self, packages: set[str], key: Shape, row: Shape) -> None:
         self._packages = packages
-        self._stored_classes = [cls for shape in shapes for cls in shape.classes]
+        self._stored_classes = [*shape.classes for shape in parts_of(key, row)]
         self._fields: dict[str, set[str]] = defaultdict(set)
         """The outlines of the stored fields that an attribute may mean."""
         self._computed: set[str] = set()
         """The fields that a constructor computes."""
-        for record in (shape for shape in shapes if isinstance(shape, Record)):
+        for record in records_in(key, row):
             self._computed.update(field.name for field in record.unstored_fields)
             for field in record.fields:
                 self._fields[field.attribute].add(ascii((field.name, _tuple_fields(field.shape.walk()))))
@@ -134,31 +143,38 @@ class _Outliner:
         """The digest of each object by its id. The object is kept, so that its id is not reused."""
 
     def settled_outline(self, function: object) -> object:
-        """Outline a function again and again, until a pass meets no new class, attribute or written variable."""
+        """Outline a function again and again, until a pass meets no new class, attribute or written variable.
+
+        One pass is not enough. It may outline a settings object before it meets the helper that reads its ``limit``.
+        """
         while True:
-            classes, read, written = len(self._classes), len(self._read), len(self._written)
+            known_before = len(self._classes), len(self._read)
+            written_before = len(self._written)
             self._digests.clear()
             outline = self._of_value(function)
-            if len(self._written) > written:  # forget what the contents of a cache have led to
+            if len(self._written) > written_before:  # forget what the contents of a cache have led to
                 self._classes = dict.fromkeys(self._stored_classes)
                 self._read.clear()
-            elif (len(self._classes), len(self._read)) == (classes, read):
+            elif (len(self._classes), len(self._read)) == known_before:
                 return outline
 
     def _is_own(self, definition: object) -> bool:
+        """Return whether a function or class belongs to the application, and not to a library."""
         return is_application_module(_module_of(definition), self._packages)
 
     # --- values ---
 
     def _of_value(self, value: Any) -> object:
+        """Outline a scalar as its text, and any other value as the digest of its outline, once in each pass."""
         if type(value) in _SCALARS:
             return ascii(value)
         if id(value) not in self._digests:
-            self._digests[id(value)] = "recursion", value
+            self._digests[id(value)] = "recursion", value  # what a value gets for itself, if it contains itself
             self._digests[id(value)] = _digest(self._of_data(value)), value
         return self._digests[id(value)][0]
 
     def _of_data(self, value: Any) -> object:
+        """Outline a container or a standard value by its contents. Pass anything else on to ``_of_code``."""
         match value:
             case enum.Enum():
                 return self._of_value(value.value), self._of_object(value)
@@ -232,23 +248,34 @@ class _Outliner:
     def _of_methods(self, cls: type, names: Iterable[str]) -> list[object]:
         """Outline those methods of a class that the application has written, and no library has generated."""
         methods = (inspect.unwrap(vars(base)[name]) for name in names for base in cls.__mro__ if name in vars(base))
-        return [self._of_value(one) for one in methods if _is_written(one) and self._is_own(one)]
+        return [self._of_value(one) for one in methods if _has_source_file(one) and self._is_own(one)]
 
     def _of_attribute(self, name: str) -> object:
         """Outline the stored fields, methods, properties and class constants that an attribute may mean."""
         self._read.add(name)
-        members = []
-        for cls in dict.fromkeys(base for known in self._classes for base in known.__mro__):
-            member = _member_of(cls, name)
-            is_default = name in self._fields and not isinstance(member, _METHODS)
-            is_generated = name.startswith("__") and not _is_written(member)
-            if self._is_own(cls) and not (member is _UNKNOWN or is_default or is_generated or name in self._written):
-                members.append((cls.__name__, member))
-        outlines = [(owner if len(members) > 1 else "", self._of_value(member)) for owner, member in members]
+        members = self._members_named(name)
+        is_ambiguous = len(members) > 1  # only then does the name of a member's class count
+        outlines = [(owner if is_ambiguous else "", self._of_value(member)) for owner, member in members]
         if name in self._computed:
             outlines += [("", self._of_methods(cls, _CONSTRUCTORS)) for cls in self._stored_classes]
+        # A field counts by its stored name, a helper method by no name, and any other attribute by its own.
         is_helper = bool(members) and all(isinstance(member, _METHODS) for _, member in members)
-        return sorted(self._fields.get(name, [] if is_helper else [name])), sorted(outlines, key=ascii)
+        names = self._fields.get(name, [] if is_helper else [name])
+        return sorted(names), sorted(outlines, key=ascii)
+
+    def _members_named(self, name: str) -> list[tuple[str, object]]:
+        """Return the known classes' methods, properties and constants of this name, each with its class's name."""
+        if name in self._written:
+            return []
+        members = []
+        with_bases = [*known.__mro__ for known in self._classes]
+        for cls in dict.fromkeys(with_bases):
+            member = _member_of(cls, name)
+            is_field_default = name in self._fields and not isinstance(member, _METHODS)
+            is_generated = name.startswith("__") and not _has_source_file(member)
+            if self._is_own(cls) and not (member is _UNKNOWN or is_field_default or is_generated):
+                members.append((cls.__name__, member))
+        return members
 
     # --- functions ---
 
@@ -261,6 +288,7 @@ class _Outliner:
         return [], self._of_definition(tree, _Scope([], {}))
 
     def _of_function(self, function: FunctionType) -> object:
+        """Outline the defaults and the source of a function of the application, and note what it writes."""
         tree = function_tree(function)
         if tree is None:
             raise _NoSource
@@ -272,6 +300,7 @@ class _Outliner:
         return constants, self._of_definition(tree, _Scope([], values))
 
     def _of_definition(self, tree: FunctionTree, outer: _Scope) -> object:
+        """Outline parameters and a body. A lambda equals the ``def`` that returns its expression."""
         body = [ast.Return(tree.body)] if isinstance(tree, ast.Lambda) else tree.body
         return _parameter_kinds(tree.args), self._of_node(body, outer.entered(tree))
 
@@ -336,20 +365,25 @@ class _Outliner:
             case ast.Name(name) if name not in scope.variables and name not in self._written:
                 return resolved(scope.values.get(name, _UNKNOWN))
             case ast.Attribute(owner, name) if name not in self._written:
-                value = self._constant(owner, scope)
-                if isinstance(value, ModuleType):
-                    return getattr(value, name, _UNKNOWN)
-                if isinstance(value, enum.EnumType):
-                    return value.__members__.get(name, _UNKNOWN)
-                if self._has_own_attributes(value):
-                    return _attribute_of(value, name)
+                return self._constant_attribute(self._constant(owner, scope), name)
             case _ if isinstance(node, _LITERALS):
                 with suppress(ValueError, TypeError):
                     return ast.literal_eval(node)
         return _UNKNOWN
 
+    def _constant_attribute(self, owner: object, name: str) -> Any:
+        """Return a module's variable, an enum's member or an attribute of the application's object, or ``_UNKNOWN``."""
+        match owner:
+            case ModuleType():
+                return getattr(owner, name, _UNKNOWN)
+            case enum.EnumType():
+                return owner.__members__.get(name, _UNKNOWN)
+            case _ if self._has_own_attributes(owner):
+                return _attribute_of(owner, name)
+        return _UNKNOWN
 
-def _is_written(function: Any) -> bool:
+
+def _has_source_file(function: Any) -> bool:
     """Return whether a function comes from a file. A generated one has a file name such as ``<string>``."""
     function = inspect.unwrap(function)
     return isinstance(function, FunctionType) and not function.__code__.co_filename.startswith("<")
@@ -395,24 +429,28 @@ def _values_for(function: FunctionType, tree: FunctionTree) -> dict[str, Any]:
 
 def _written_names(tree: FunctionTree, shared: set[str]) -> Iterator[str]:
     """Yield the attributes, and the variables among ``shared``, that a function changes for its later calls."""
-    is_constructor = getattr(tree, "name", "") in _CONSTRUCTORS
-    for node in () if is_constructor else ast.walk(tree):
-        match node:
-            case ast.Global(names) | ast.Nonlocal(names):
-                yield from names
-                continue
-            case ast.Attribute(ctx=ast.Store()):
-                target: ast.expr = node
-            case ast.Subscript(target, ctx=ast.Store() | ast.Del()):
-                pass
-            case ast.Call(ast.Attribute(target, method)) if method in _WRITING_METHODS:
-                pass
-            case _:
-                continue
-        if isinstance(target, ast.Attribute):
-            yield target.attr
-        elif isinstance(target, ast.Name) and target.id in shared:
-            yield target.id
+    if getattr(tree, "name", "") in _CONSTRUCTORS:
+        return
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Global | ast.Nonlocal):
+            yield from node.names
+        match _changed_by(node):
+            case ast.Attribute(attr=name):
+                yield name
+            case ast.Name(name) if name in shared:
+                yield name
+
+
+def _changed_by(node: ast.AST) -> ast.expr | None:
+    """Return the attribute that a node assigns, or the container that it changes in place, or None."""
+    match node:
+        case ast.Attribute(ctx=ast.Store()):
+            return node
+        case ast.Subscript(container, ctx=ast.Store() | ast.Del()):
+            return container
+        case ast.Call(ast.Attribute(container, method)) if method in _WRITING_METHODS:
+            return container
+    return None
 
 
 def _bound_names(parent: ast.AST) -> Iterator[str]:

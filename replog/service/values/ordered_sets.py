@@ -99,17 +99,14 @@ def _rank(value: Any) -> tuple[Any, ...]:
 
 def _content(value: Any) -> str | int | list[Any]:
     """Return what distinguishes an enum member, a time, a UUID or a record from other values of its class."""
-    match value:
-        case enum.Flag():
-            return value.value
-        case enum.Enum():
-            return value.name
-        case timedelta():
-            return [value.days, value.seconds, value.microseconds]
-        case date() | time() | UUID():
-            return str(value)
-        case msgspec.Struct():
-            return list(msgspec.structs.astuple(value))
+    if isinstance(value, enum.Enum):
+        return value.value if isinstance(value, enum.Flag) else value.name
+    if isinstance(value, timedelta):
+        return [value.days, value.seconds, value.microseconds]
+    if isinstance(value, (date, time, UUID)):
+        return str(value)
+    if isinstance(value, msgspec.Struct):
+        return list(msgspec.structs.astuple(value))
     if attrs.has(type(value)):
         return [getattr(value, field.name) for field in attrs.fields(type(value)) if field.init]
     if dataclasses.is_dataclass(value):

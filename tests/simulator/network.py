@@ -10,8 +10,8 @@ import attrs
 from msgspec.structs import replace
 
 from replog.paxos.ballot import NodeId, node_name
-from replog.paxos.message_formatting import describe_message
 from replog.paxos.messages import Accept, AcceptedSlot, Learn, Message, Promise, SnapshotChunk
+from tests.simulator.message_formatting import describe_message
 
 from .scheduler import Scheduler
 

@@ -401,7 +401,9 @@ class Host:
 
     def end_queries(self) -> None:
         """End the threads of the suspended queries, as the exit of a process would."""
-        self._applier.queries.long.cancel_all()
+        long_queries = self._applier.queries.long
+        for number in list(long_queries._queries):  # each would keep its thread
+            long_queries.cancel(number)
 
     def aimed_crash(self, where: str) -> None:
         self.count["aimed_crash"] += 1

@@ -19,7 +19,6 @@ from replog.node.driver.fences import fence_of
 from replog.paxos.ballot import Ballot, NodeId, Slot, node_name
 from replog.paxos.effects import Effects, Notice, NoticeKind, Refusal
 from replog.paxos.membership import Membership
-from replog.paxos.message_formatting import describe_notice
 from replog.paxos.messages import Confirmed, Message
 from replog.paxos.replica import Replica
 from replog.paxos.shared.outbox import Size
@@ -32,6 +31,7 @@ from tests.simulator.checkers.protocol import Violation, ViolationFound
 from tests.simulator.checkers.runs import RecordingMachine, Run, hash_of_rows
 from tests.simulator.checkers.violations import violation
 from tests.simulator.code_versions import Code
+from tests.simulator.message_formatting import describe_notice
 from tests.simulator.registers import SharedRegister
 from tests.simulator.workload import FlakyMemoryMachine
 

@@ -24,7 +24,6 @@ from replog.node.settings import inline_commit_limit_s
 from replog.paxos.ballot import Slot, node_name
 from replog.paxos.effects import LogWrite, ReadSlots
 from replog.paxos.membership import Membership
-from replog.paxos.message_formatting import describe_write
 from replog.paxos.messages import AcceptedSlot
 from replog.storage.log.group_commit import (
     SPACE_RETRY_S,
@@ -40,6 +39,7 @@ from replog.storage.log.group_commit import (
 )
 from replog.storage.log.group_commit import Job as LogJob
 from replog.storage.log.journal.store import JournaledLogStore
+from tests.simulator.message_formatting import describe_write
 
 from .context import HostContext
 

@@ -6,7 +6,6 @@ import pytest
 
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite, Notice, NoticeKind
-from replog.paxos.message_formatting import describe_message, describe_notice, describe_write
 from replog.paxos.messages import (
     Accept,
     Accepted,
@@ -28,6 +27,7 @@ from replog.paxos.messages import (
     SnapshotChunk,
     TransferLeadership,
 )
+from tests.simulator.message_formatting import describe_message, describe_notice, describe_write
 
 from .build import N1, N2, ballot, record
 

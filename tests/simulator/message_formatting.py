@@ -1,10 +1,10 @@
-"""Formats each message and effect as one line, for traces, scenario tests and debug logs. Replay compares these."""
+"""Formats each message and effect as one line, for traces and scenario tests. Replay compares these."""
 
 from typing import assert_never
 
-from .ballot import NodeId, node_name
-from .effects import LogWrite, Notice
-from .messages import (
+from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.effects import LogWrite, Notice
+from replog.paxos.messages import (
     Accept,
     Accepted,
     AcceptedSlot,

@@ -15,7 +15,7 @@ from .batch_runner import BatchRunner
 from .counters import LeaderFindings
 from .deploys.version_gate import VersionGate
 from .execution import fixed_stack
-from .execution.activity import Activity
+from .execution.busy_marker import BusyMarker
 from .execution.caches import Caches
 from .execution.command_loop import CommandLoop, SlotRun
 from .execution.snapshots import Snapshots
@@ -43,7 +43,7 @@ class Executor:
         options: SessionOptions,
         founding_version: int,
         time_slice: TimeSlice,
-        activity: Activity,
+        busy_marker: BusyMarker,
         tracebacks: TracebackLog | None,
     ) -> None:
         meta = read_meta(store)
@@ -53,11 +53,11 @@ class Executor:
         self.store = store
         self.sessions = sessions
         self.time_slice = time_slice
-        self.activity = activity
+        self.busy_marker = busy_marker
         self.session_handler = SessionHandler(sessions, SessionSettings.of(options), read_restored(store), store)
         self.timers = TimerTable(store)
         state = StagedState(store, self.timers)
-        self.loop = CommandLoop(machine, caches, store, state, sessions, Snapshots(store), activity.call, tracebacks)
+        self.loop = CommandLoop(machine, caches, store, state, sessions, Snapshots(store), busy_marker.call, tracebacks)
         self.gate = VersionGate(machine, store, self.loop, meta.apply_version, founding_version)
         self.old_certificates = OldCertificates(store)
         self.first_release = FirstReleaseReplay(machine, store, sessions, options, self.loop, time_slice)
@@ -92,7 +92,7 @@ class Executor:
             self._options,
             self.gate.local.founding,
             self.time_slice,
-            self.activity,
+            self.busy_marker,
             self._tracebacks,
         )
         fork._is_shared = False
@@ -141,7 +141,7 @@ class Executor:
         steps = self.steps
         assert steps is not None, "no slot was begun"
         is_over: bool | None = False
-        with self.activity:
+        with self.busy_marker:
             while is_over is False and self.failure is None:
                 context = Context()
                 self.loop.enter(context)

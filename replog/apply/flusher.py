@@ -6,7 +6,7 @@ from replog.paxos.ballot import Slot
 
 from .buffer_meter import BufferMeter
 from .executor import Executor
-from .metadata import SESSION_PREFIX, Meta, Safe, read_safe, write_meta, write_safe
+from .metadata import SESSION_PREFIX, BackupProgress, Meta, read_backup_progress, write_backup_progress, write_meta
 
 
 class Flusher:
@@ -14,8 +14,8 @@ class Flusher:
 
     Attributes:
         is_busy: Whether a flush has begun and not ended.
-        safe: What a backup or the archive is known to have.
-        has_new_mark: Whether ``safe`` has changed since the last flush began, so that a flush is due without a slot.
+        backup_progress: What a backup or the archive is known to have.
+        has_new_mark: Whether that has changed since the last flush began, so that a flush is due without a slot.
     """
 
     def __init__(self, chosen: Executor, buffer: BufferMeter) -> None:
@@ -23,14 +23,14 @@ class Flusher:
         self._store = chosen.store
         self._buffer = buffer
         self.is_busy = False
-        self.safe = read_safe(chosen.store)
+        self.backup_progress = read_backup_progress(chosen.store)
         self.has_new_mark = False
 
-    def note_safe(self, safe: Safe, applied_through: Slot) -> None:
+    def note_backup_progress(self, progress: BackupProgress, applied_through: Slot) -> None:
         """Record that a backup was made or the log was archived. The record becomes durable with the next flush."""
-        self.safe = self.safe.joined(safe, applied_through)
+        self.backup_progress = self.backup_progress.joined(progress, applied_through)
         self.has_new_mark = True
-        write_safe(self._store, self.safe)
+        write_backup_progress(self._store, self.backup_progress)
 
     def begin(self, meta: Meta) -> bool:
         """Freeze the changes so far together with their position ``meta``. Return whether the store took them."""

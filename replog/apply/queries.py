@@ -40,7 +40,7 @@ class Queries:
         self._chosen = chosen
         self._store = chosen.store
         self._gate = chosen.gate
-        self._call = chosen.activity.call
+        self._call = chosen.busy_marker.call
         self._reads = reads
         self._tracebacks = tracebacks
         self.long = LongQueries(machine.query, chosen.loop.snapshots, reads, tracebacks)

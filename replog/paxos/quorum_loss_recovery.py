@@ -20,7 +20,6 @@ from .ballot import BALLOT_ZERO, BEFORE_LOG, NodeId, Slot
 from .membership import Membership
 from .messages import AcceptedSlot, Promise
 from .replication.promises import Promises
-from .values import decode_membership
 
 
 @attrs.frozen(kw_only=True)
@@ -97,9 +96,7 @@ def judge(
     promises = Promises()
     for one in remains:
         promises.on_promise(one.node, Promise(BALLOT_ZERO, one.chosen_through, BEFORE_LOG, 0, 1, one.accepted))
-    values, has_stop, _ = promises.plan(membership, above=chosen_through)
-    last = values[-1] if has_stop else None
-    change = None if last is None else decode_membership(last.value)
+    values, change, _ = promises.recovered_values(membership, above=chosen_through)
     memberships = (membership,) if change is None else (membership, change)
     trusted = _trusted(remains)
     have_lost_quorum = [one.is_quorum(set(one.voters) - trusted) for one in memberships]

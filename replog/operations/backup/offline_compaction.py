@@ -5,7 +5,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from replog.apply.metadata import read_safe
+from replog.apply.metadata import read_backup_progress
 from replog.errors import Refused, StorageFull
 from replog.operations.admin.file_compaction import CompactionResult
 from replog.paxos.ballot import node_name
@@ -66,7 +66,7 @@ def _delete_old_slots(log: LogStore, recovered: RecoveredState, state: LmdbState
     if membership.witnesses or log.identity.node not in membership.members:
         return
     through = min(state.durable_through, recovered.chosen_through)
-    backup_positions = read_safe(state)
+    backup_positions = read_backup_progress(state)
     through = backup_positions.unneeded_through(through, recovered.compacted_through)
     compacted_through = recovered.compacted_through
     # ``retained_slots=through`` sets no limit on the number of slots, so the size in bytes limits the tail.

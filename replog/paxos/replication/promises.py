@@ -28,17 +28,17 @@ class _Reported:
         return len(self.pieces) == self.piece_count
 
 
-class Plan(NamedTuple):
+class RecoveredValues(NamedTuple):
     """The values that a new leader must propose first (P4, M4).
 
     Attributes:
         values: The reported value for each consecutive slot, or None for a no-op.
-        has_stop: Whether the last value is a membership change, above which nothing may be proposed.
+        change: The membership change that the last value holds, if any. Nothing may be proposed above it.
         found_count: The number of slots for which a value was reported.
     """
 
     values: list[AcceptedSlot | None]
-    has_stop: bool
+    change: Membership | None
     found_count: int
 
 
@@ -88,7 +88,7 @@ class Promises:
                     found[record.slot] = record
         return found
 
-    def plan(self, membership: Membership, *, above: Slot) -> Plan:
+    def recovered_values(self, membership: Membership, *, above: Slot) -> RecoveredValues:
         """Return the values that a leader under ``membership`` must propose in the slots after ``above``.
 
         A reported membership change is void if a later slot is reported at a higher ballot: had the change been chosen,
@@ -100,10 +100,9 @@ class Promises:
         values: list[AcceptedSlot | None] = []
         for number in range(above + 1, max(found, default=above) + 1):
             record = found.get(Slot(number))
-            change = None if record is None else decode_membership(record.value)
-            if record is not None and change is not None and change.follows(membership):
+            if record is not None and (change := decode_membership(record.value)) and change.follows(membership):
                 if all(later.ballot <= record.ballot for slot, later in found.items() if slot > number):
-                    return Plan([*values, record], True, len(found))
+                    return RecoveredValues([*values, record], change, len(found))
                 record = None
             values.append(record)
-        return Plan(values, False, len(found))
+        return RecoveredValues(values, None, len(found))

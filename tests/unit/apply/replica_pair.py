@@ -5,7 +5,7 @@ import msgspec
 from replog.apply.ahead.run_ahead import RunAhead
 from replog.apply.applier import Applier
 from replog.apply.deploys.versions import NEWEST_CLUSTER_VERSION
-from replog.apply.execution.activity import Activity
+from replog.apply.execution.busy_marker import BusyMarker
 from replog.apply.execution.time_slice import never
 from replog.apply.limits import OFFSET_BITS
 from replog.apply.outcomes import Replies
@@ -25,13 +25,13 @@ def request(method, *arguments) -> bytes:
 
 
 class Replicas:
-    """One applier for each machine, with one open session. The first one reports to ``activity``."""
+    """One applier for each machine, with one open session. The first one reports to ``busy_marker``."""
 
-    def __init__(self, *machines: StateMachine, activity: Activity | None = None) -> None:
-        self.activity = activity or Activity()
+    def __init__(self, *machines: StateMachine, busy_marker: BusyMarker | None = None) -> None:
+        self.busy_marker = busy_marker or BusyMarker()
         self.stores = [MemoryStateStore() for _ in machines]
         self.appliers = [
-            Applier(machine, store, activity=self.activity if machine is machines[0] else None)
+            Applier(machine, store, busy_marker=self.busy_marker if machine is machines[0] else None)
             for machine, store in zip(machines, self.stores, strict=True)
         ]
         self.time_ms = 1

@@ -10,7 +10,7 @@ import pytest
 
 import replog
 from replog.apply.applier import Applier
-from replog.apply.execution.activity import Activity
+from replog.apply.execution.busy_marker import BusyMarker
 from replog.apply.execution.incidents import Ending
 from replog.apply.execution.running_call import CallRefused, TimeLimitExceeded
 from replog.apply.idempotency_table import encode_keyed
@@ -103,7 +103,7 @@ def script(monkeypatch):
 
 def started(machine, *places):
     replicas = Replicas(machine)
-    Script.call = replicas.activity.call
+    Script.call = replicas.busy_marker.call
     replicas.submit(request(App.fill))
     Script.places = set(places)
     return replicas
@@ -283,19 +283,19 @@ class Checking(Timed):
 
 
 def test_an_overdue_check_of_the_state_refuses_the_start_and_the_lead():
-    Script.call = (activity := Activity()).call
-    replicas = Replicas(Checking(), activity=activity)
+    Script.call = (busy_marker := BusyMarker()).call
+    replicas = Replicas(Checking(), busy_marker=busy_marker)
     (applier,) = replicas.appliers
     replicas.run(Tick())
     Script.places = {"check"}
     applier.check_code()
     assert "too slow" in applier.code_fit.refusal
     with pytest.raises(ConfigError, match="refuse the same call") as raised:
-        Applier(Checking(), replicas.stores[0], activity=activity)
+        Applier(Checking(), replicas.stores[0], busy_marker=busy_marker)
     assert raised.value.may_pass
     Script.places = set()
-    activity.call.node = 2
-    Applier(Checking(), replicas.stores[0], activity=activity)
+    busy_marker.call.node = 2
+    Applier(Checking(), replicas.stores[0], busy_marker=busy_marker)
 
 
 class Logins(replog.Service):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from replog.apply.metadata import Safe
+from replog.apply.metadata import BackupProgress
 from replog.client import Client, Consistency, ask_status, ask_transfer, decode_entry
 from replog.client.admin.requests import report_backup_progress
 from replog.errors import CommandFailed, CommandTooLarge, OutcomeUnknown, Overloaded, Refused, StorageFull, Unavailable
@@ -61,7 +61,7 @@ async def test_a_node_dates_a_backup_by_its_own_clock(tmp_path: Path) -> None:
         for made_at_ms in (1, in_five_years_ms):
             await report_backup_progress([member.address], cluster_id, backup_time_ms=made_at_ms)
             assert began_ms <= (await ask_status(member.address)).backup_time_ms < began_ms + 60_000
-        member.node.driver.applier.note_safe(Safe(in_five_years_ms))
+        member.node.driver.applier.note_backup_progress(BackupProgress(in_five_years_ms))
         assert (await ask_status(member.address)).backup_time_ms == 0
         await report_backup_progress([member.address], cluster_id, backup_time_ms=began_ms)
         assert (await ask_status(member.address)).backup_time_ms >= began_ms

@@ -148,8 +148,8 @@ MUTANTS = (
         (
             Change(
                 PROPOSER,
-                "plan = self._promises.plan(self._local_state.membership, above=learned_through)",
-                "plan = Promises().plan(self._local_state.membership, above=learned_through)",
+                "recovered = self._promises.recovered_values(self._local_state.membership, above=learned_through)",
+                "recovered = Promises().recovered_values(self._local_state.membership, above=learned_through)",
             ),
         ),
     ),

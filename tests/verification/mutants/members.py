@@ -56,7 +56,7 @@ MUTANTS = (
         (
             Change(
                 PROMISES,
-                "                    return Plan([*values, record], True, len(found))\n",
+                "                    return RecoveredValues([*values, record], change, len(found))\n",
                 "                    values.append(record)\n                    continue\n",
             ),
         ),

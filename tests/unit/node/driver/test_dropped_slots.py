@@ -158,8 +158,8 @@ def test_a_leader_that_drops_its_slots_keeps_the_reports_of_backups_and_archives
     leader = cluster.leader()
     leader.request(NoteSafe(1, backup_time_ms=1, archived_through=leader.driver.applied_through))
     cluster.settle()
-    noted = leader.driver.applier.flusher.safe
+    noted = leader.driver.applier.flusher.backup_progress
     assert noted.backup_time_ms > 0
     run_unchosen(cluster, leader, b"draw a 8")
     drop_unchosen(cluster, leader)
-    assert leader.driver.applier.flusher.safe == noted
+    assert leader.driver.applier.flusher.backup_progress == noted

@@ -136,8 +136,10 @@ def reported(*records: tuple[int, Ballot, bytes]) -> Promises:
 def test_no_value_is_adopted_above_an_adopted_membership_change() -> None:
     """M4: no value above a change that stands can have been chosen."""
     change = encode_value(NEXT)
-    plan = reported((1, ballot(1), b"old"), (2, ballot(3), change), (3, ballot(2), b"above")).plan(THREE, above=Slot(0))
-    assert ([one and one.value for one in plan.values], plan.has_stop) == ([b"old", change], True)
+    plan = reported((1, ballot(1), b"old"), (2, ballot(3), change), (3, ballot(2), b"above")).recovered_values(
+        THREE, above=Slot(0)
+    )
+    assert ([one and one.value for one in plan.values], plan.change) == ([b"old", change], NEXT)
 
 
 def test_a_change_below_a_value_of_a_higher_ballot_is_dropped() -> None:
@@ -146,16 +148,16 @@ def test_a_change_below_a_value_of_a_higher_ballot_is_dropped() -> None:
     The higher ballot's value may be chosen, so the candidate keeps it and drops the change.
     """
     change = encode_value(NEXT)
-    plan = reported((1, ballot(2), change), (2, ballot(3), b"may be chosen")).plan(THREE, above=Slot(0))
-    assert ([one and one.value for one in plan.values], plan.has_stop) == ([None, b"may be chosen"], False)
+    plan = reported((1, ballot(2), change), (2, ballot(3), b"may be chosen")).recovered_values(THREE, above=Slot(0))
+    assert ([one and one.value for one in plan.values], plan.change) == ([None, b"may be chosen"], None)
 
 
 def test_a_membership_with_the_current_version_does_not_end_the_epoch() -> None:
     """CAS: a barrier, or a change that lost a race, has the current version and does not end the epoch."""
-    plan = reported((1, ballot(1), encode_value(THREE)), (2, ballot(1), b"x")).plan(THREE, above=Slot(0))
-    assert (len(plan.values), plan.has_stop) == (2, False)
-    plan = reported((1, ballot(1), encode_value(NEXT)), (2, ballot(1), b"x")).plan(NEXT, above=Slot(0))
-    assert (len(plan.values), plan.has_stop) == (2, False)
+    plan = reported((1, ballot(1), encode_value(THREE)), (2, ballot(1), b"x")).recovered_values(THREE, above=Slot(0))
+    assert (len(plan.values), plan.change) == (2, None)
+    plan = reported((1, ballot(1), encode_value(NEXT)), (2, ballot(1), b"x")).recovered_values(NEXT, above=Slot(0))
+    assert (len(plan.values), plan.change) == (2, None)
 
 
 # --- what is refused ---

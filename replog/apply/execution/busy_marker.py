@@ -1,11 +1,11 @@
-"""``Activity`` tells a node's watchdog thread that the applier blocks the event loop (S1)."""
+"""``BusyMarker`` tells a node's watchdog thread that the applier blocks the event loop (S1)."""
 
 from threading import get_ident
 
 from .running_call import RunningCall
 
 
-class Activity:
+class BusyMarker:
     """A context manager for work that may be long, and that touches no connection. The blocks must not be nested.
 
     A running call counts as such a block too. While another thread holds ``call.lock``, no block ends. That thread may

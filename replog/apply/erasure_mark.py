@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replog.paxos.values import Batch, MalformedValue, decode_value
+from replog.paxos.values import submissions_in
 lazy from replog.storage.state.interface import StateStore
 
 from .limits import IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX
@@ -86,8 +86,4 @@ def read_mark(store: Records) -> ErasureMark | None:
 
 def holds_erase_entry(value: bytes) -> bool:
     """Return whether a slot's value is a batch with an ``Erase`` entry."""
-    try:
-        batch = decode_value(value) if ERASE_ENTRY in value else None
-    except MalformedValue:
-        return False
-    return isinstance(batch, Batch) and ERASE_ENTRY in batch.submissions
+    return ERASE_ENTRY in value and ERASE_ENTRY in submissions_in(value)  # the first test spares most decoding

@@ -190,7 +190,7 @@ class Judge:
             self.count["plain_batch_void"] += bool(span.batch.submissions)
             return
         self._last_batch = BatchName(span.first, BALLOT_ZERO)
-        run.is_cut = any(entries_in(span.batch, Switch))
+        run.is_cut = any(entries_in(span.batch.submissions, Switch))
         self.count["cluster_raised"] += run.is_cut
         self.count["plain_command"] += len(run.steps)
         self._check_run(span.first, span.batch, run)
@@ -218,7 +218,7 @@ class Judge:
             self._store.pending = [write for step in run.steps.values() for write in step.writes.items()]
             self._last_batch = name
             self.count["delta_spans_slots"] += span.last > span.first
-            run.is_cut |= any(entries_in(batch, ActivateCluster))  # that batch fires no timer (U1)
+            run.is_cut |= any(entries_in(batch.submissions, ActivateCluster))  # that batch fires no timer (U1)
             self._check_run(span.first, batch, run)
         self._end_slots(span.last)
 

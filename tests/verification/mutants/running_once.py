@@ -150,5 +150,7 @@ MUTANTS = (
         "= replica.batch_held_until_s",
         "= None",
     ),
-    _mutant("U1: the switch raises no version", PROPOSER, "if not any(entries_in(batch, Switch)):", "if True:"),
+    _mutant(
+        "U1: the switch raises no version", PROPOSER, "if not any(entries_in(batch.submissions, Switch)):", "if True:"
+    ),
 )

@@ -7,6 +7,7 @@ round are the *era*, or configuration epoch: the membership that the ballot belo
 Each type declares the range that a log record can store, and decoders reject values outside that range.
 """
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, NamedTuple, NewType
 
 from msgspec import Meta
@@ -84,6 +85,11 @@ def _is_number(text: str, *, digits_max: int) -> bool:
 def node_name(node: NodeId) -> str:
     """Format a node id for display, such as ``n3``."""
     return f"n{node}"
+
+
+def node_list(nodes: Iterable[NodeId]) -> str:
+    """Format node ids for a message, in ascending order, such as ``n1, n3``."""
+    return ", ".join(map(node_name, sorted(nodes)))
 
 
 def parse_node(text: str) -> NodeId:

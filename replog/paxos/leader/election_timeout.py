@@ -62,6 +62,11 @@ class ElectionTimeout:
         self.first_valid_round = 0
         """The first round of the last suspicion. Replies to earlier rounds may still report the lost leader."""
 
+    @property
+    def rounds_per_interval(self) -> int:
+        """How many heartbeat rounds fit in one heartbeat interval. They are short while the leader is suspected."""
+        return QUARTERS if self.is_suspicious else 1
+
     def verdict(self, rounds: int, now_s: float) -> Verdict:
         """Return the verdict for a timeout of ``rounds`` heartbeat rounds."""
         if not self._missed_rounds or self._is_extended(rounds - 1, now_s):

@@ -5,10 +5,9 @@ protect liveness and, in a cluster with witnesses, ensure that a remaining membe
 (``catch_up.witness_retention``).
 """
 
-from collections.abc import Collection
 from typing import Final
 
-from replog.paxos.ballot import NodeId, node_name
+from replog.paxos.ballot import NodeId, node_list, node_name
 from replog.paxos.effects import NoChange
 from replog.paxos.effects import NoChangeCode as Code
 from replog.paxos.leader.election import Election
@@ -68,17 +67,17 @@ class Preflight:
         if not voters:
             return NoChange(Code.NO_VOTERS, "a cluster needs at least one voter")
         if voters & learners:
-            return NoChange(Code.TWO_ROLES, f"{_names(voters & learners)} can't be both a voter and a learner")
+            return NoChange(Code.TWO_ROLES, f"{node_list(voters & learners)} can't be both a voter and a learner")
         used = [one for one in (voters | learners).difference(current.members) if one < current.unused_from]
         if used:
-            reason = f"{_names(used)} can't be used again: ids from {node_name(current.unused_from)} on are free"
+            reason = f"{node_list(used)} can't be used again: ids from {node_name(current.unused_from)} on are free"
             return NoChange(Code.ID_USED, reason)
         if max(voters | learners) >= current.unused_from + NODES_AHEAD_MAX:
             reason = f"node ids must be assigned in sequence; the next unused id is {node_name(current.unused_from)}"
             return NoChange(Code.ID_USED, reason)
         non_members = voters.difference(current.members)
         if non_members:
-            return NoChange(Code.NO_LEARNER, f"{_names(non_members)} must join as a learner first")
+            return NoChange(Code.NO_LEARNER, f"{node_list(non_members)} must join as a learner first")
         return None
 
     def _check_witnesses(self, voters: frozenset[NodeId], described: tuple[Member, ...]) -> NoChange | None:
@@ -90,10 +89,10 @@ class Preflight:
         witnesses = {member.node for member in described if member.is_witness}
         turned = witnesses.intersection(current.members).difference(current.witnesses)
         if turned:
-            return NoChange(Code.KEEPS_STATE, f"{_names(turned)} is a full replica and cannot become a witness")
+            return NoChange(Code.KEEPS_STATE, f"{node_list(turned)} is a full replica and cannot become a witness")
         voting = voters & witnesses
         if voting and len(voting) >= len(voters - witnesses):
-            reason = f"of {len(voters)} voters {len(voting)} would be witnesses ({_names(voting)})"
+            reason = f"of {len(voters)} voters {len(voting)} would be witnesses ({node_list(voting)})"
             return NoChange(Code.FEW_STATES, f"{reason}; more than half must be full replicas")
         return None
 
@@ -140,11 +139,11 @@ class Preflight:
         newcomers = voters.difference(self._local_state.membership.voters)
         abstaining = [one for one in newcomers if self._abstains(one)]
         if abstaining:
-            reason = f"{_names(abstaining)} abstains from voting, because it may have lost data"
+            reason = f"{node_list(abstaining)} abstains from voting, because it may have lost data"
             return NoChange(Code.ABSTAINING, reason)
         late = [voter for voter in voters if not self._is_promotable(voter)]
         if late:
-            return NoChange(Code.BEHIND, f"{_names(late)} has not caught up yet", may_pass=True)
+            return NoChange(Code.BEHIND, f"{node_list(late)} has not caught up yet", may_pass=True)
         reached = [voter for voter in voters if voter == self._local_state.node or self._is_fit(voter)]
         quorum_count = len(voters) // 2 + 1
         if len(reached) < quorum_count:
@@ -168,13 +167,13 @@ class Preflight:
         joined_before = self._proposer.barrier_slot
         early = [one for one in witnesses.difference(before) if self._peers[one].held_through < joined_before]
         if early:
-            return NoChange(Code.BEHIND, f"{_names(early)} has not caught up yet", may_pass=True)
+            return NoChange(Code.BEHIND, f"{node_list(early)} has not caught up yet", may_pass=True)
         for witness in sorted(witnesses):
             begins = self._peers[witness].compacted_through
             states = voters - witnesses if witness not in before else voters.difference(witnesses, before)
             late = [one for one in states if one != self._local_state.node and self._peers[one].held_through < begins]
             if late:
-                reason = f"{_names(late)} is missing slots that witness {node_name(witness)} does not have either"
+                reason = f"{node_list(late)} is missing slots that witness {node_name(witness)} does not have either"
                 return NoChange(Code.BEHIND, f"{reason}; bring it back or replace it first", may_pass=True)
         return None
 
@@ -214,7 +213,3 @@ class Preflight:
         reply = self._peers[node].reply
         is_silent_voter = reply is not None and self._local_state.membership.is_voter(node) and not reply.is_voting
         return reply is not None and (reply.is_abstaining or is_silent_voter)
-
-
-def _names(nodes: Collection[NodeId]) -> str:
-    return ", ".join(node_name(node) for node in sorted(nodes))

@@ -91,7 +91,7 @@ class Membership(msgspec.Struct, array_like=True, frozen=True, tag=2):
     def states(self) -> tuple[NodeId, ...]:
         """The voters that store the state, ascending. Only these can lead."""
         witnesses = self.witnesses
-        return tuple(voter for voter in self.voters if voter not in witnesses) if witnesses else self.voters
+        return tuple(voter for voter in self.voters if voter not in witnesses)
 
     @property
     def quorum_count(self) -> int:

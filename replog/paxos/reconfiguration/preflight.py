@@ -12,6 +12,7 @@ from replog.paxos.effects import NoChange
 from replog.paxos.effects import NoChangeCode as Code
 from replog.paxos.leader.election import Election
 from replog.paxos.membership import Member
+from replog.paxos.messages import HeartbeatReply
 from replog.paxos.options import PaxosOptions
 from replog.paxos.replication.proposer import Proposer
 from replog.paxos.shared.local_state import LocalState
@@ -107,8 +108,8 @@ class Preflight:
         """
         current = self._local_state.membership
         for member in described:
-            there = [one.node for one in described if one.address and one.address == member.address]
-            if len([node for node in there if not self._is_away(node)]) > 1:
+            there = [one for one in described if one.address == member.address and not self._is_away(one.node)]
+            if member.address and len(there) > 1:
                 return NoChange(Code.ADDRESS_TAKEN, f"{member.address} would be the address of two members")
             known = current.described_as(member.node).incarnation
             if known and member.incarnation != known:
@@ -184,17 +185,18 @@ class Preflight:
         """
         if self._local_state.membership.is_voter(node):
             return True
-        reply = self._peers[node].reply
-        if reply is None or reply.is_unfit or not self._election.is_reachable(node):
-            return False
-        return min(reply.chosen_through, reply.applied_through) >= self._near
+        reply = self._healthy_reply(node)
+        return reply is not None and min(reply.chosen_through, reply.applied_through) >= self._near
 
     def _is_fit(self, node: NodeId) -> bool:
         """Return whether ``node`` is reachable, healthy and close enough to the end of the log to vote."""
-        reply = self._peers[node].reply
-        if reply is None or reply.is_unfit or not self._election.is_reachable(node):
-            return False
-        return reply.chosen_through >= self._near and not self._abstains(node)
+        reply = self._healthy_reply(node)
+        return reply is not None and reply.chosen_through >= self._near and not self._abstains(node)
+
+    def _healthy_reply(self, node: NodeId) -> HeartbeatReply | None:
+        """Return the last heartbeat reply of ``node``, or None if that node is unreachable or unfit."""
+        peer = self._peers[node]
+        return peer.reply if self._election.is_reachable(node) and not peer.is_unfit else None
 
     @property
     def _near(self) -> int:
@@ -210,6 +212,7 @@ class Preflight:
         """Return whether ``node`` is a voter that does not vote, or a learner that would not vote if promoted."""
         if node == self._local_state.node:
             return bool(self._local_state.abstain_reason)
-        reply = self._peers[node].reply
-        is_silent_voter = reply is not None and self._local_state.membership.is_voter(node) and not reply.is_voting
-        return reply is not None and (reply.is_abstaining or is_silent_voter)
+        if (reply := self._peers[node].reply) is None:
+            return False
+        is_silent_voter = self._local_state.membership.is_voter(node) and not reply.is_voting
+        return reply.is_abstaining or is_silent_voter

@@ -63,7 +63,7 @@ class ReadRounds[NoteT]:
 
     def clear(self) -> list[int]:
         """Remove all reads, and return them."""
-        reads = [read for reads, _ in self.finish(self.number) for read in reads] + self.waiting
+        reads = [*reads for reads, _ in self.finish(self.number)] + self.waiting
         self.waiting = []
         self.count = 0
         return reads

@@ -89,9 +89,7 @@ class StateDigestComparison:
                     peer.differs_at = None
             elif digest is not None and (peer.differs_at is None or slot < peer.differs_at[0]):
                 peer.differs_at = (slot, own, digest)
-        others = set(heard.values())
-        others.discard(own)
-        for digest in sorted(others) if others else ():
+        for digest in sorted(set(heard.values()) - {own}):
             against = sorted(peer for peer, other in heard.items() if other == digest)
             if self._local_state.membership.is_quorum(against):
                 self._outbox.notice(

@@ -780,8 +780,8 @@ MUTANTS = (
         (
             Change(
                 STANDING,
-                "            self.damaged = frozenset(slot for slot in self.damaged if slot > through)\n",
-                "            pass\n",
+                "        self.damaged = frozenset(slot for slot in self.damaged if slot > through)\n",
+                "        pass\n",
             ),
             Change(
                 ROLES,

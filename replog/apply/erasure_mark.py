@@ -17,9 +17,9 @@ from replog.paxos.values import submissions_in
 lazy from replog.storage.state.interface import StateStore
 
 from .limits import IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX
+from .records import Records, read_record
 from .sessions.session_table import SessionTable
 from .submission_format import Erase
-lazy from .deploys.versions import Records
 lazy from .execution.time_slice import TimeSlice
 lazy from .idempotency_table import IdempotencyTable
 
@@ -80,8 +80,7 @@ def extend_mark(store: StateStore, changed_records: Container[bytes], last_slot:
 
 def read_mark(store: Records) -> ErasureMark | None:
     """Read the newest ``ErasureMark``, or None if no ``Erase`` entry has taken effect."""
-    stored = store.get_record(_MARK_KEY)
-    return msgspec.msgpack.decode(stored, type=ErasureMark) if stored else None
+    return read_record(store, _MARK_KEY, ErasureMark, default=None)
 
 
 def holds_erase_entry(value: bytes) -> bool:

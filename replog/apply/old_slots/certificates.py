@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replog.apply.deploys.versions import Records
+from replog.apply.records import Records, read_number
 from replog.apply.submission_format import Certificate, CodeInForce, Guard, Switch, VerificationEntry
 from replog.paxos.ballot import BEFORE_LOG, Slot
 from replog.storage.state.interface import StateStore
@@ -67,7 +67,7 @@ class OldCertificates:
         self._digests = dict([self._last])
         """The digests after the effective slots that no certificate has passed, ascending."""
         self._accepted_through = self._stored_slot
-        self._presumed_through = int.from_bytes(records.get_record(_PRESUMED_KEY) or b"")
+        self._presumed_through = read_number(records, _PRESUMED_KEY)
         self.refutation: Refutation | None = None
 
     def add_digest(self, slot: Slot, digest: bytes) -> None:

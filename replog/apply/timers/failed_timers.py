@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from replog.apply.records import read_number
 from replog.storage.state.interface import StateStore
 
 KEPT_MAX: Final = 100
@@ -84,7 +85,7 @@ def answer_query(store: StateStore, checkpoint: Callable[[], object] = bool, cou
 
 def failure_count(store: StateStore) -> int:
     """Return how many timers have ever failed."""
-    return int.from_bytes(store.get_record(_COUNT_KEY) or b"")
+    return read_number(store, _COUNT_KEY)
 
 
 def _key(number: int) -> bytes:

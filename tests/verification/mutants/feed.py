@@ -32,7 +32,7 @@ MUTANTS = (
     _mutant(
         "a restart forgets the pending timers",
         TIMERS,
-        'int.from_bytes(store.get_record(TIMER_COUNT_KEY) or b"")',
+        "read_number(store, TIMER_COUNT_KEY)",
         "0",
     ),
     _mutant(

@@ -44,7 +44,7 @@ class Executor:
         founding_version: int,
         time_slice: TimeSlice,
         busy_marker: BusyMarker,
-        tracebacks: TracebackLog | None,
+        tracebacks: TracebackLog,
     ) -> None:
         meta = read_meta(store)
         self._machine = machine
@@ -126,7 +126,7 @@ class Executor:
         except BaseException as error:
             self.failure = error
             raise
-        if self._tracebacks is not None and self._tracebacks.pending:
+        if self._tracebacks.pending:
             self._tracebacks.flush()
         if is_done:
             self.steps = None

@@ -32,9 +32,7 @@ class Queries:
         long: The queries that take several time slices.
     """
 
-    def __init__(
-        self, machine: StateMachine, chosen: Executor, reads: ReadRunner, tracebacks: TracebackLog | None
-    ) -> None:
+    def __init__(self, machine: StateMachine, chosen: Executor, reads: ReadRunner, tracebacks: TracebackLog) -> None:
         self._machine = machine
         self._hooks = hooks_of(machine)
         self._chosen = chosen
@@ -64,7 +62,7 @@ class Queries:
         try:
             return self._call.run(QUERY, request, caller, read, ask, request, is_interruptible)
         except BaseException as error:
-            if self._tracebacks is not None and type(error) is not Interrupted:
+            if type(error) is not Interrupted:
                 fixed_stack.set_limit(limit)  # the query may have left too little stack for the logger
                 self._tracebacks.log_query(error)
             raise

@@ -188,6 +188,16 @@ class TracebackLog:
             return
 
 
+class SilentTracebackLog(TracebackLog):
+    """Logs nothing. It serves an applier that runs without a node."""
+
+    def __init__(self) -> None:
+        super().__init__(log=None, clock=float, leader_since=lambda: None)
+
+    def log_query(self, error: BaseException) -> None:
+        pass
+
+
 def _fields(trace: Trace, suppressed: int) -> dict[str, Any]:
     """Build the log event fields for a traceback. structlog's console renderer prints ``stack`` on lines of its own."""
     return {"error": trace[0][0], "suppressed": suppressed, "stack": format_trace(trace)}

@@ -21,6 +21,7 @@ from typing import Any, Final
 from replog.state_machine import StateMachine
 
 from .attributes import is_data_name, own_classes, stored_attributes
+from .owners import unwrapped
 
 OBJECTS_MAX: Final = 200
 """How many objects the outline of one attribute covers."""
@@ -72,18 +73,13 @@ class AttributeCheck:
 
     def _take_outlines(self) -> dict[str, list[object]]:
         classes = reversed(own_classes(type(self._machine)))
-        members = ((name, _unwrapped(one)) for cls in classes for name, one in vars(cls).items())
+        members = ((name, unwrapped(one)) for cls in classes for name, one in vars(cls).items())
         shared = {name: one for name, one in members if issubclass(type(one), _MUTABLE)}
         return {
             name: _outline(value, self._machine)
             for name, value in (shared | _attributes(self._machine)).items()
             if value is not None and is_data_name(name) and name not in self.changed
         }
-
-
-def _unwrapped(member: Any) -> Any:
-    """Return the container that a service's ``ClassData`` stands for, or any other member of a class unchanged."""
-    return member._replog_value if hasattr(type(member), "_replog_value") else member
 
 
 def _is_opaque(cls: type) -> bool:

@@ -19,6 +19,7 @@ from replog.apply.machine_hooks import hooks_of
 from replog.apply.machine_wrapper import application_machines
 from replog.state_machine import StateMachine
 
+from .owners import class_of
 from .process_variables import refusals, watch_invalidations, watch_iterators
 
 _CONTAINERS: Final = (list, dict, set, deque, bytearray)
@@ -73,7 +74,7 @@ def plain_machines(machine: StateMachine) -> list[StateMachine]:
 def classes_and_parts(machine: StateMachine) -> list[object]:
     """Return the application's classes of a state machine and of its parts, and then those parts."""
     members = [member for one in application_machines(machine) for member in (type(one), *hooks_of(one).members())]
-    classes = [*own_classes(one if isinstance(one, type) else type(one)) for one in members]
+    classes = [*own_classes(class_of(one)) for one in members]
     parts = [one for one in members if not isinstance(one, type)]
     return list({id(one): one for one in (*classes, *parts)}.values())
 

@@ -80,13 +80,14 @@ class Finding(NamedTuple):
 def unwatched() -> Iterator[None]:
     """Hide replog's own I/O from the detector that is watching this thread, if one is."""
     hook = sys.getprofile()
-    if is_watched := isinstance(getattr(hook, "__self__", None), Detector):
-        sys.setprofile(None)
+    if not isinstance(getattr(hook, "__self__", None), Detector):
+        yield
+        return
+    sys.setprofile(None)
     try:
         yield
     finally:
-        if is_watched:
-            sys.setprofile(hook)
+        sys.setprofile(hook)
 
 
 class Detector:

@@ -23,6 +23,11 @@ class _Change(NamedTuple):
     branches: _Branches
 
 
+def nodes_in[Node: ast.AST](root: ast.AST, kind: type[Node]) -> list[Node]:
+    """Return the nodes of one type in a syntax tree."""
+    return [node for node in ast.walk(root) if isinstance(node, kind)]
+
+
 def can_be_invalidated(value: object) -> bool:
     """Return whether a value is a dict, a set or a cached function. Run none of its code."""
     return issubclass(type(value), MutableMapping | MutableSet) or hasattr(type(value), "cache_clear")
@@ -49,7 +54,7 @@ def _is_container(value: object) -> bool:
 
 def _is_invalidation(removal: _Change, changes: list[_Change], arguments: set[str], containers: set[str]) -> bool:
     if removal.key is None:  # a memo asks its own ``cache_info()`` whether it is full
-        return not any(removal.variable.id in _names(branch.test) for branch in removal.branches)
+        return not any(removal.variable.id in variables_in(branch.test) for branch in removal.branches)
     is_put_back = any(_puts_back(change, removal) for change in changes)
     return _is_derived(removal.key, arguments, containers) and not is_put_back
 
@@ -91,13 +96,13 @@ def _arguments_by_function(module: ast.Module, containers: set[str]) -> dict[ast
 
     A helper has such names only if the module passes it one of those values. Calls are matched by name.
     """
-    functions = [node for node in ast.walk(module) if isinstance(node, ast.FunctionDef)]
-    called = {_callee(node) for node in ast.walk(module) if isinstance(node, ast.Call)}
+    functions = nodes_in(module, ast.FunctionDef)
+    called = {_callee(node) for node in nodes_in(module, ast.Call)}
     found: dict[ast.FunctionDef, set[str]] = {function: set() for function in functions}
     reached = [function for function in functions if function.name not in called or _is_command(function)]
     for function in reached:
         found[function] = arguments = _derived_names(function, containers)
-        for call in (node for node in ast.walk(function) if isinstance(node, ast.Call)):
+        for call in nodes_in(function, ast.Call):
             if any(_is_derived(passed, arguments, containers) for passed in (*call.args, *call.keywords)):
                 reached += [one for one in functions if one.name == _callee(call) and one not in reached]
     return found
@@ -113,7 +118,7 @@ def _callee(call: ast.Call) -> str:
 
 def _derived_names(function: ast.FunctionDef, containers: set[str]) -> set[str]:
     """Return the function's parameters, and the names to which it assigns something that it computes from them."""
-    names = {node.arg for node in ast.walk(function.args) if isinstance(node, ast.arg)} - {"self"}
+    names = {node.arg for node in nodes_in(function.args, ast.arg)} - {"self"}
     assignments = list(_assignments(function))
     while True:
         derived = [target for target, value in assignments if _is_derived(value, names, containers)]
@@ -139,12 +144,12 @@ def _assignments(function: ast.FunctionDef) -> Iterator[tuple[ast.AST, ast.expr]
 
 def _is_derived(expression: ast.AST, arguments: set[str], containers: set[str]) -> bool:
     """Return whether an expression uses an argument. What a memo picks from the module's containers is none."""
-    names = _names(expression)
+    names = variables_in(expression)
     return bool(names & arguments) and not names & (containers - arguments)
 
 
 def _local_names(function: ast.FunctionDef) -> set[str]:
-    declared = [node.names for node in ast.walk(function) if isinstance(node, ast.Global)]
+    declared = [node.names for node in nodes_in(function, ast.Global)]
     return _bound_names(function).difference(*declared)
 
 
@@ -157,8 +162,9 @@ def _bound_names(root: ast.AST) -> set[str]:
     return names
 
 
-def _names(root: ast.AST) -> set[str]:
-    return {node.id for node in ast.walk(root) if isinstance(node, ast.Name)}
+def variables_in(root: ast.AST) -> set[str]:
+    """Return the variables that a piece of code names."""
+    return {node.id for node in nodes_in(root, ast.Name)}
 
 
 def _text(expression: ast.expr | None) -> str:

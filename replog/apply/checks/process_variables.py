@@ -17,6 +17,7 @@ from types import CodeType, FunctionType, MethodType, MethodWrapperType
 from typing import Any, Final
 
 from .invalidations import can_be_invalidated, find_invalidations
+from .owners import builtin_base, class_of, unwrapped
 
 refusals: Final[ContextVar[list[str]]] = ContextVar("replog.refusals")
 """Why the running command must fail. It is not set outside a guarded command."""
@@ -64,15 +65,14 @@ def watch_iterators(owner: object, attributes: dict[str, Any]) -> bool:
 
     An iterator's bound ``__next__`` counts too, and so do the iterators among the values of a dict.
     """
-    is_class = isinstance(owner, type)
-    base: Any = type if is_class else object  # the owner may refuse assignments
-    title = owner.__name__ if isinstance(owner, type) else type(owner).__name__
+    base = builtin_base(owner)
+    title = class_of(owner).__name__
     has_iterator = False
     for name, member in attributes.items():
         if (proxy := _proxy(member, f"{title}.{name}")) is not None:
             base.__setattr__(owner, name, proxy)
             has_iterator = True
-        value = member._replog_value if hasattr(type(member), "_replog_value") else member  # a service's ``ClassData``
+        value = unwrapped(member)
         for key, item in list(value.items()) if type(value) is dict else ():
             if (proxy := _proxy(item, f"{title}.{name}")) is not None:
                 value[key] = proxy

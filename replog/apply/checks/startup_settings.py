@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from .call_sites import CallSite, call_site, is_application_file, is_replog
 from .detector import Detector, Finding
+from .invalidations import nodes_in, variables_in
 from .sources import Kind, Source
 
 
@@ -165,9 +166,7 @@ def _statements(body: list[ast.stmt], path: str, called: set[str]) -> Iterator[_
 
 def _used(tree: ast.AST) -> set[str]:
     """Return the variables and attributes that a piece of code names."""
-    nodes = list(ast.walk(tree))
-    variables = {node.id for node in nodes if isinstance(node, ast.Name)}
-    return variables | {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+    return variables_in(tree) | {node.attr for node in nodes_in(tree, ast.Attribute)}
 
 
 def _assigned(statement: ast.stmt) -> set[str]:

@@ -28,5 +28,5 @@ def read_row_error(store: StateStore, key: bytes) -> str:
 
 def erase_row_errors(store: StateStore) -> None:
     """Remove the errors of all rows, because a message can quote data that was deleted."""
-    for key in [key for key, _ in store.scan_records(PREFIX)]:
+    for key, _ in list(store.scan_records(PREFIX)):
         store.put_record(key, None)

@@ -118,13 +118,17 @@ class RunAhead:
         self._last_batch = name
         self.next_slot = Slot(name.slot + len(values))
 
+    @property
+    def _running(self) -> SlotRun:
+        assert self._run is not None, self.next_slot
+        return self._run
+
     def run(self, is_over: Callable[[], bool]) -> Proposal | None:
         """Continue the batch for one time slice. Return what to propose, or None if it is not finished.
 
         Raises the same exceptions as ``Applier.run``.
         """
-        run = self._run
-        assert run is not None, self.next_slot
+        run = self._running
         if not self._run_slice(is_over):
             self._chosen.counters.apply_yields += 1
             return None
@@ -133,13 +137,12 @@ class RunAhead:
 
     def cut(self) -> None:
         """End the running batch after its next few commands (L6)."""
-        if self._run is not None:
-            self._run.is_cut = True
+        self._running.is_cut = True
 
     def cut_timers(self) -> bool:
         """Fire no further timer in the running batch. Return False if it has had none, or if they were cut before."""
-        run = self._run
-        if run is None or run.are_timers_cut or not run.fired:
+        run = self._running
+        if run.are_timers_cut or not run.fired:
             return False
         run.are_timers_cut = True
         return True

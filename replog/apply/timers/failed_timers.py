@@ -68,12 +68,11 @@ def erase_failures(store: StateStore) -> None:
         store.put_record(key, msgspec.msgpack.encode(erased))
 
 
-def answer_query(store: StateStore, checkpoint: Callable[[], object] = bool, count: int | None = None) -> bytes:
-    """Return the encoded ``FailedTimers`` of a state. With ``count``, ignore the failures after that many.
+def answer_query(store: StateStore, checkpoint: Callable[[], object], count: int) -> bytes:
+    """Return the encoded ``FailedTimers`` of a state. Ignore the failures after the first ``count``.
 
     ``checkpoint`` may suspend the query. The answer then lacks any failure that leaves the ring before it is read.
     """
-    count = failure_count(store) if count is None else count
     recent = []
     for number in range(max(0, count - KEPT_MAX), count):
         checkpoint()

@@ -8,7 +8,7 @@ from replog.apply.idempotency_table import KeyRecord
 from replog.apply.limits import IDEMPOTENCY_EXPIRIES_PER_SLOT_MAX
 from replog.apply.row_errors import write_row_error
 from replog.apply.submission_format import Erase, Reindex
-from replog.apply.timers.failed_timers import answer_query
+from replog.apply.timers.failed_timers import FAILED_TIMERS_QUERY
 from replog.errors import Rejected
 from replog.paxos.values import NO_OP, Batch, encode_value
 from replog.testing import Sandbox
@@ -26,11 +26,11 @@ def test_failed_timers_lose_their_data_and_pending_ones_are_counted() -> None:
     run.on_timer[b"secret"] = reject
     run.schedule(secret=10, pending=10**6)
     run.at(10)
-    assert answer_query(run.store).count(b"secret") == 3
+    assert run.applier.query(FAILED_TIMERS_QUERY).count(b"secret") == 3
     write_row_error(run.store, b"row", ValueError("secret"))
     run.at(20, ERASE_ENTRY)
     assert not [key for key, value in run.store.scan_records(b"") if b"secret" in key + value]
-    assert b"apply" in answer_query(run.store)
+    assert b"apply" in run.applier.query(FAILED_TIMERS_QUERY)
     mark = read_mark(run.store)
     assert (mark.slot, mark.timers, mark.sessions) == (run.applier.applied_through, 1, 1)
     assert run.at(10**6) == [b"pending"]

@@ -51,8 +51,8 @@ MUTANTS = (
     _mutant(
         "an activation ignores a change of membership",
         GATE,
-        "self._activated(entry.version, run) if is_checked else before",
-        "self._activated(entry.version, run)",
+        "case ActivateMachine() | BeginActivation() if entry.membership_version",
+        "case BeginActivation() if entry.membership_version",
         APPLIER_TESTS,
     ),
     _mutant(

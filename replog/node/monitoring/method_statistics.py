@@ -27,7 +27,7 @@ class MethodStatistics:
         self._take = take
         self._clock = clock
         self._totals: _Counts = defaultdict(MethodCounts)
-        self._spans: deque[tuple[float, _Counts]] = deque(maxlen=RECENT_SPANS)
+        self._spans: deque[tuple[float, _Counts]] = deque([(clock(), defaultdict(MethodCounts))], RECENT_SPANS)
         """The start and the counts of each recent interval. The last one is still open."""
 
     def begin_span(self) -> None:
@@ -40,8 +40,7 @@ class MethodStatistics:
         for kind, methods in self._take().items():
             for name, counts in methods.items():
                 self._totals[kind, name].add(counts)
-                if self._spans:
-                    self._spans[-1][1][kind, name].add(counts)
+                self._spans[-1][1][kind, name].add(counts)
         return self._totals
 
     def recent(self) -> Mapping[tuple[str, str], MethodCounts]:
@@ -54,7 +53,7 @@ class MethodStatistics:
 
     def report(self) -> list[MethodActivity]:
         """Return the methods that ran in the last minute, or have failed since the node started."""
-        seconds = round(self._clock() - self._spans[0][0], 3) if self._spans else 0.0
+        seconds = round(self._clock() - self._spans[0][0], 3)
         found = [
             MethodActivity(
                 method=name,

@@ -126,7 +126,7 @@ class CandidateListener:
         return ()
 
     def is_ready(self, *, is_strict: bool) -> Iterable[Check]:
-        return [Check("bootstrap", self._problem)]
+        return [Check("bootstrap", bool(self._problem), self._problem)]
 
     async def status(self) -> bytes:
         return json.dumps({"schema": 1, "waiting": self.reason, "nodes": {}}).encode()

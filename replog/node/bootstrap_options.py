@@ -115,8 +115,8 @@ class BootstrapOptions:
         """This node's address, with the default applied. It is empty if there is no default."""
         founders = self.founder_addresses
         own = self.own_label
-        if self.address or own in founders:
-            return self.address or founders[own]
+        if configured := self.address or founders.get(own):
+            return configured
         suffixes = {at.removeprefix(label) if host_label(at) == label else "" for label, at in founders.items()}
         if len(suffixes) != 1 or "" in suffixes:
             return ""

@@ -167,19 +167,18 @@ class StageLatency:
         """Record that a slot is applied, and send its outcomes to the clients, with any timings."""
         timing = None
         clients = self._clients
-        if self._unapplied:
-            slot = self._unapplied.pop(number, None)
-            if slot is not None and slot.proposed_s <= slot.durable_s <= slot.chosen_s:  # else it was deposed meanwhile
-                slot.applied_s = self._stopwatch()
-                self._uncounted.append(slot)
-                if clients.timed:
-                    timing = SlotTiming(number, *slot.stages_us(), slot.decisive)
-                took_s = slot.applied_s - slot.waits_since_s + slot.held_up_s
-                if self.slowest.wants(took_s, self.time_ms) and (commands := _commands(outcomes)):
-                    trace = _trace(outcomes, clients.timed)
-                    self.slowest.add(_slow_slot(number, slot, commands, trace, self.time_ms))
-                if len(self._uncounted) >= COUNTED_AT_ONCE:
-                    self._count()
+        slot = self._unapplied.pop(number, None)
+        if slot is not None and slot.proposed_s <= slot.durable_s <= slot.chosen_s:  # else it was deposed meanwhile
+            slot.applied_s = self._stopwatch()
+            self._uncounted.append(slot)
+            if clients.timed:
+                timing = SlotTiming(number, *slot.stages_us(), slot.decisive)
+            took_s = slot.applied_s - slot.waits_since_s + slot.held_up_s
+            if self.slowest.wants(took_s, self.time_ms) and (commands := _commands(outcomes)):
+                trace = _trace(outcomes, clients.timed)
+                self.slowest.add(_slow_slot(number, slot, commands, trace, self.time_ms))
+            if len(self._uncounted) >= COUNTED_AT_ONCE:
+                self._count()
         clients.on_outcomes(outcomes, timing)
 
     def _count(self) -> None:

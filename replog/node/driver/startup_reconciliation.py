@@ -6,6 +6,8 @@ snapshot" in docs/internals/state-storage.md). The state may be behind the log's
 corrupt state.
 """
 
+from functools import reduce
+
 import msgspec
 
 from replog.errors import Damaged, Lacking, StorageFull
@@ -94,5 +96,4 @@ def _at_one_position(
 def _newest_membership(recovered: RecoveredState, applied_through: Slot) -> Membership:
     """Return the newest chosen membership, including those in slots that the state has applied."""
     found = [decode_membership(record.value) for record in recovered.accepted if record.slot <= applied_through]
-    chosen = [recovered.membership, *(membership for membership in found if membership is not None)]
-    return max(chosen, key=lambda membership: membership.version)
+    return reduce(newest, found, recovered.membership)

@@ -83,7 +83,7 @@ class AddressBook:
         """Return the members, configured ones first. The leader prefers voters in this order for its quorum."""
         members = self._membership.members
         named = [node for node in self.seeds if node in members]
-        return [*named, *(node for node in members if node not in self.seeds)]
+        return list(dict.fromkeys([*named, *members]))
 
     def _routes(self) -> dict[NodeId, Route]:
         unused_from = self._membership.unused_from

@@ -47,8 +47,6 @@ class LogRetention:
 
         Later slots are still needed by peers that are catching up after receiving a snapshot.
         """
-        if not self._progress:
-            return through
         for node, step in list(self._progress.items()):
             peer = self._replica.peers.get(node)
             if peer is None or peer.held_through >= through or step.held_through < self._replica.compacted_through:

@@ -116,8 +116,6 @@ class OpenSnapshots:
 
         Each of those peers will need the log entries that follow its snapshot.
         """
-        if not self._kept:
-            return through
         self._check_transfers(now_s)
         fetched = [one.snapshot.applied_through for one in self._kept.values() if self._is_fetched(one, now_s)]
         return min([through, *fetched])
@@ -137,8 +135,6 @@ class OpenSnapshots:
         return entry.snapshot.applied_through < self._replica.compacted_through
 
     def close_idle(self, now_s: float) -> None:
-        if not self._kept:
-            return
         self._check_transfers(now_s)
         for entry in list(self._kept.values()):
             if now_s > entry.read_at_s + self._idle_max_s and not self._is_fetched(entry, now_s):

@@ -144,7 +144,8 @@ class ConnectionLimiter:
         self._a_name_max = a_name_max
         self._an_address_max = an_address_max
         self._pending = _ConnectionsByOwner()
-        self._visitors: dict[Link, None] = {}
+        self._visitors = _ConnectionsByOwner()
+        """The one-shot connections. They share one owner, so the oldest is evicted first."""
         self._clients = _ConnectionsByOwner()
         self._clients_by_host = _ConnectionsByOwner()
 
@@ -176,7 +177,8 @@ class ConnectionLimiter:
         owner = name or host
         if len(self._clients) >= self.count.clients:
             if is_visitor:
-                _take(self._visitors, link, self.count.visitors)
+                self._visitors.close_one(above=self.count.visitors - 1)
+                self._visitors.add(link, "")
                 return ""
             if not self._clients.close_one(is_newest=True, above=self._clients.count(owner) + 1):
                 return f"all {self.count.clients:,} client connections are in use; try another node, or later"
@@ -196,29 +198,14 @@ class ConnectionLimiter:
     def leave(self, link: Link) -> None:
         """Release the slot of a connection that has closed or has turned out to be a peer."""
         self._pending.discard(link)
-        self._visitors.pop(link, None)
+        self._visitors.discard(link)
         self._clients.discard(link)
         self._clients_by_host.discard(link)
 
     def spare_one(self) -> bool:
         """Free a descriptor by closing a pending or one-shot connection. Return whether one was closed."""
-        if self._pending.close_one():
-            return True
-        for link in self._visitors:
-            del self._visitors[link]
-            link.close()
-            return True
-        return False
+        return self._pending.close_one() or self._visitors.close_one()
 
 
 def _host_of(link: Link) -> str:
     return link.peer_address.rpartition(":")[0]
-
-
-def _take(links: dict[Link, None], link: Link, count_max: int) -> None:
-    """Add ``link`` to ``links``, closing the oldest connection if the limit is reached."""
-    if len(links) >= count_max:
-        oldest = next(iter(links))
-        del links[oldest]
-        oldest.close()
-    links[link] = None

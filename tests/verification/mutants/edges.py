@@ -120,8 +120,8 @@ MUTANTS = (
     _mutant(
         PLACES,
         "the newest connection is closed at the limit instead of the oldest",
-        "        oldest = next(iter(links))\n",
-        "        oldest = next(reversed(links))\n",
+        "self._visitors.close_one(above=",
+        "self._visitors.close_one(is_newest=True, above=",
     ),
     _mutant(
         PLACES,

@@ -238,7 +238,7 @@ class LeafCounter:
         row. Only a leaf that these two offsets leave in doubt is parsed whole.
         """
         found, _pad, flags, lower, upper = PAGE_HEADER.unpack_from(page)
-        last_start = len(page) - NODE_HEADER_BYTES
+        last_start = self._page_size - NODE_HEADER_BYTES
         if found == number and flags == LEAF and _OFFSETS_AT < lower <= upper < last_start and not lower % 2:
             last, following = _TWO_OFFSETS.unpack_from(page, lower - 2)
             may_be_too_low = upper <= following <= last_start and self._may_be_lost(page, lower, following)

@@ -28,6 +28,7 @@ class BufferMeter:
         self.is_full = False
         """Whether the buffer has reached its limit in bytes."""
         self._measured_bytes = 0
+        """The buffer's size when it was last measured, or 0 if a flush has begun since."""
         self._measure_at_bytes = buffer_bytes_max(0)
 
     @property

@@ -275,6 +275,7 @@ class ChangeFeed:
 
 
 def _ranges(prefix: Prefixes) -> list[tuple[bytes, bytes | None]]:
+    """Return the half-open key range of each prefix."""
     return [scan_range(one, None, None) for one in ((prefix,) if isinstance(prefix, bytes) else prefix)]
 
 

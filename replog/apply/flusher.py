@@ -44,6 +44,7 @@ class Flusher:
         return self.is_busy
 
     def _changed_sessions(self) -> Iterator[tuple[bytes, bytes | None]]:
+        """Return the key and the stored form of each changed session. None marks a closed session."""
         changes = self._chosen.sessions.take_changes()
         return ((SESSION_PREFIX + number.to_bytes(8, "big"), data) for number, data in changes)
 

@@ -74,6 +74,7 @@ class _SelectorPoller:
         self._selector.unregister(descriptor)
 
     def poll(self, timeout_s: float, _count_max: int) -> list[tuple[int, int]]:
+        """Return the descriptor and the events of each ready socket."""
         return [(key.fd, events) for key, events in self._selector.select(timeout_s)]
 
 

@@ -84,6 +84,7 @@ class SelectThread:
         return wakeup
 
     def _select_forever(self, woken: socket.socket) -> None:
+        """End each wait when its socket is ready. A byte on ``woken`` makes this thread read the waits again."""
         while True:
             waits = self._current_waits()
             reading = [wait.sock for wait in waits if not wait.is_writing]

@@ -61,6 +61,7 @@ def stored_attributes(owner: object) -> dict[str, Any]:
 
 @cache
 def _slots(cls: type) -> list[tuple[str, MemberDescriptorType]]:
+    """Return the name and the descriptor of each ``__slots__`` attribute of a class and its bases."""
     members = [*vars(base).copy().items() for base in cls.__mro__[:-1]]
     return [(name, member) for name, member in members if type(member) is MemberDescriptorType]
 
@@ -134,6 +135,7 @@ class AttributeGuard:
         raise TypeError(message)
 
     def _attributes(self) -> list[tuple[StateMachine, str, object, int]]:
+        """Return the owner, name, value and length of each data attribute. Only a container has a length above 0."""
         return [
             (machine, name, value, _size(value))
             for machine, declared in self._machines

@@ -109,6 +109,7 @@ class Detector:
         """Whether a query or an invariant is being watched, for nothing but its clocks."""
         self._calls_max = self._calls_left = calls_max
         self._findings: dict[tuple[str, int, str], Finding] = {}
+        """The findings that the caller has not taken yet, by path, line and action."""
         self._step: Command | Migration | None = None
         """What is being watched. It is None for a conversion."""
         self._unseeded: set[int] = set()
@@ -139,6 +140,7 @@ class Detector:
                     except RecursionError:
                         pass
                     except Exception:
+                        # If the hook is gone before ``calls_max``, the stack has overflowed. Run the command again.
                         if sys.getprofile() is not None or self._calls_left <= 0:
                             raise
                     else:
@@ -228,6 +230,7 @@ class Detector:
             self._record(frame, default_factory_source(model, frame))
 
     def _record(self, innermost: FrameType, source: Source | None) -> None:
+        """Record a use of ``source`` by the running code. Keep one finding for each line and action."""
         if source is None:
             return
         if source.name.startswith("file.") and any(one.site.kind >= Kind.FILE for one in self._findings.values()):

@@ -62,6 +62,7 @@ def answer_query(store: StateStore, machine: str, query: bytes, ends_page: _Ends
 
 
 def _page(items: Iterable[tuple[bytes, bytes]], count: int, ends_page: _EndsPage) -> list[tuple[bytes, bytes]]:
+    """Return the first keys and values of ``items``: at most ``count``, and fewer if ``ends_page`` says so."""
     page = []
     size = 0
     for key, value in items:

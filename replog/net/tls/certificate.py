@@ -141,6 +141,7 @@ def read_link(der: bytes) -> ChainLink:
     """Parse the names and validity of a DER certificate of any version. Raise ``ValueError`` if it is malformed."""
     try:
         fields = _fields(der)
+        # Each field is (tag, content). Version 1 omits the version field, so the others come one position earlier.
         missing = fields[0][0] != _VERSION_TAG
         valid_from, valid_until = _validity(fields[_VALIDITY - missing][1])
         extensions = dict(_extensions(dict(fields).get(_EXTENSIONS_TAG, b"")))
@@ -170,6 +171,7 @@ def _folded(attributes: list[tuple[bytes, str]]) -> Name:
 
 
 def _fields(der: bytes) -> list[tuple[int, bytes]]:
+    """Return the tag and the content of each field in a certificate's signed part (TBSCertificate)."""
     _, whole = next(_elements(der))  # OpenSSL's trust settings may follow the certificate
     return list(_elements(next(_elements(whole))[1]))
 
@@ -205,6 +207,7 @@ def _extensions(der: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _sequence(extensions: dict[bytes, bytes], identifier: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the content of each element of an extension, or nothing if the extension is absent."""
     return _nested_elements(extensions.get(identifier, b""))
 
 

@@ -31,6 +31,7 @@ class ExpiryLog:
         self._log = log
         self._clock = clock
         self._quiet_until_s: dict[tuple[str, datetime], float] = {}
+        """When the next warning is due, by a certificate's holder and expiry time."""
 
     def warn_if_overdue(self, holder: str, chain: Chain, **facts: str) -> None:
         """Log the overdue certificate of ``chain`` with the further ``facts``, unless it was logged within a day."""

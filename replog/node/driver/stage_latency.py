@@ -208,6 +208,7 @@ def _trace(outcomes: Sequence[Outcome], timed: Mapping[bytes, tuple[int, str]]) 
 
 
 def _slow_slot(number: Slot, slot: _Slot, commands: int, trace: str, time_ms: int) -> SlowSlot:
+    """Return the report of a slow slot, with each stage's time in milliseconds."""
     queue_ms, log_write_ms, quorum_ms, apply_ms = (stage_us / 1000 for stage_us in slot.stages_us())
     return SlowSlot(
         at_ms=time_ms,
@@ -229,6 +230,7 @@ class Slowest:
 
     def __init__(self) -> None:
         self._spans: tuple[list[SlowSlot], list[SlowSlot]] = ([], [])
+        """The slowest slots of the current window, and those of the previous window."""
         self._window_end_ms = 0
         """When the current window ends."""
         self._above_s = 0.0

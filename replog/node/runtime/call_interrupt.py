@@ -36,8 +36,11 @@ class CallInterrupt:
     def __init__(self, call: RunningCall) -> None:
         self._call = call
         self._tool: int | None = None
+        """The tool id in ``sys.monitoring`` while the events are on."""
         self._first_event_s: float | None = None
+        """When the first event arrived after the events were turned on."""
         self._first_raise_s: float | None = None
+        """When ``TimeLimitExceeded`` was first raised. The call then has ``CLEANUP_S`` until it is raised again."""
 
     def begin(self) -> None:
         """Turn the events on. Do nothing if other tools use all ids of ``monitoring``."""

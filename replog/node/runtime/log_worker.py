@@ -62,10 +62,12 @@ class LogWorker:
         self._reported: dict[str, tuple[int, int]] = {}
         """The process and transaction of the last reader that was logged for each store."""
         self._was_bloated = False
+        """Whether the last check found that another process's reader had made the log grow too much."""
         self._token: trio.lowlevel.TrioToken | None = None
         self._is_closed = False
         self._is_forked_off = False
         self._failure_at_end: BaseException | None = None
+        """The writer thread's error. ``close`` reports it, because the event loop may no longer deliver it."""
         self._writer = LogWriter(
             store,
             on_durable=lambda ticket: self._on_loop(self._on_durable, Written(ticket)),
@@ -212,12 +214,13 @@ class LogWorker:
         """
         log_reader = self._store.long_reader
         for store, reader in (("log", log_reader), ("state", self._state_reader())):
+            # ``is_reported`` means that the growth deserves a warning. ``reader[:2]`` is the process and transaction.
             if reader is not None and reader.is_reported and self._reported.get(store) != reader[:2]:
                 self._reported[store] = reader[:2]
                 self._log.warning("long_reader", store=store, pid=reader.pid, reason=reader.describe(store))
         is_bloated = log_reader is not None and log_reader.is_other_process and log_reader.grown_bytes >= DETACHED_BYTES
         if is_bloated and not self._was_bloated:
-            self.shrink(BEFORE_LOG)
+            self.shrink(BEFORE_LOG)  # rewrites the file without advancing the compaction limit
         self._was_bloated = is_bloated
 
     # --- reading ---
@@ -256,6 +259,7 @@ class LogWorker:
         next_slot = Slot(1)
 
         def scrub(first: Slot) -> tuple[Slot, list[Slot]]:
+            """Verify a few slots from ``first`` on. Return the next slot to check and the corrupt slots."""
             return self._store.scrub(first, slots_max=SCRUB_SLOTS)
 
         while True:

@@ -48,7 +48,9 @@ class ConnectionFailureLog:
         self._log = log
         self._clock = clock
         self._hosts: dict[tuple[str, str, str], _LastLine] = {}
+        """The last log line about a caller, by its host, its name and the line's ``what`` field."""
         self._peers: dict[tuple[str, NodeId, str], _LastLine] = {}
+        """The last log line about a peer, by event, peer and reason."""
         self.counts: Counter[str] = Counter()
         self.problems: dict[NodeId, str] = {}
         """The latest reason why each peer is not connected. For diagnostics only, because a peer's name can be forged.

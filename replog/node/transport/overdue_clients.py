@@ -78,4 +78,5 @@ class OverdueClients:
 
 
 def _client_of(link: Link) -> tuple[str, str]:
+    """Return the identity and the host of a connection's client."""
     return str(link.principal), link.peer_address.rpartition(":")[0]

@@ -68,6 +68,7 @@ class MembershipChange:
         self._catch_up = catch_up
         self._leadership = leadership
         self._preflight = Preflight(options, local_state, peers, proposer, election)
+        """The checks that a change must pass before the leader proposes it (M10)."""
         self._ended: Role | None = None
         """The role that this node had when a membership change ended its ballot; None once ``go_on`` has run."""
         self._deferred_prepare: tuple[NodeId, Prepare] | None = None
@@ -106,6 +107,7 @@ class MembershipChange:
 
         A candidate, or the leader that got the change chosen, continues under the new membership (``go_on``). A leader
         that learns of the change in any other way has been deposed, and drops its proposals and votes (M2).
+        This calls ``close`` for each peer that is no longer a member.
         """
         role = self._proposer.role
         is_own = self._proposer.is_stopped  # this leader's own stop-sign is chosen

@@ -368,6 +368,7 @@ class GroupCommit:
             self._compact_through = max(self._compact_through, target, self._erase_through)
 
     def _shrink(self) -> None:
+        """Shrink or erase the log file as requested. A lack of space or a refusal goes into ``shrink_problem``."""
         erase_through, self._erase_through = self._erase_through, BEFORE_LOG
         self._shrink_through = None
         self.shrink_problem = ""

@@ -143,7 +143,9 @@ class LmdbLogStore:
         self._unchosen = UnchosenSum()
         self._distrust = opened.distrust
         self._is_distrust_stored = not opened.distrust
+        """False while a reason to stop voting is known but not yet on disk."""
         self._has_slots_below_floor = False
+        """Whether slots up to the compaction point remain in the file, for ``compact`` to delete."""
         self._is_recovered = False
         self._judged = VerifiedSlots()
         self.failure = Failure()

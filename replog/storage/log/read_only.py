@@ -158,6 +158,7 @@ class PinnedLog:
         return heapq.merge(stored, sorted(journaled.items()), key=itemgetter(0))
 
     def _stored_slots(self, first: int, below: int) -> Iterator[tuple[Slot, AcceptedSlot | Damaged]]:
+        """Yield each slot of ``first <= slot < below`` that LMDB has, with its record or a ``Damaged`` error."""
         cursor = self._transaction.cursor(self._slots)
         for slot, data in slots_from(cursor, first):
             if slot >= below:

@@ -92,7 +92,9 @@ class LogSpace:
         self._map_bytes: int = info["map_size"]
         self._file_bytes = os.fstat(self._descriptor).st_size
         self._spare_bytes = 0
+        """The preallocated bytes of the file that are neither used nor reserved."""
         self._reserved_bytes = 0
+        """The bytes that are reserved for the next transaction."""
         self._is_refused = False
         """Whether the last allocation failed. If so, a quota may apply and the reported free space is unreliable."""
 

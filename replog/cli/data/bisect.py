@@ -108,6 +108,7 @@ def _fields(culprit: Culprit, values: StoredValues) -> dict[str, Any]:
 
 
 def _print(found: dict[str, Any] | None, checked: list[str], last: Slot) -> None:
+    """Print the step that broke an invariant. ``found`` is None if every invariant holds after slot ``last``."""
     if found is None:
         print_line(f"HOLDS: no invariant fails after slot {last:,}; checked {', '.join(checked)}")
         print_note(("next:", "bold"), "  if the data was repaired meanwhile, name a slot before the repair with --bad")

@@ -94,6 +94,7 @@ class LogAppender:
             await self.append(lines[len(lines) // 2 :])
 
     async def _append_batch(self, lines: Sequence[bytes]) -> None:
+        """Append the lines that are not blank in one command. Their outcome counts as unknown until it is answered."""
         appended = self._appended
         if values := [line for line in lines if line.strip()]:
             if not self._has_warned and _is_whole_record(values[0]):

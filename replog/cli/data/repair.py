@@ -193,6 +193,7 @@ def _timer_arguments(timer: str, arguments: tuple[str, ...], is_all: bool, optio
 
 
 async def _repair_row(table: str, key: str, row: str | None, etag: str | None, options: _Options) -> None:
+    """Set one row, or delete it if ``row`` is None. Print the row before and after the repair."""
     async with open_repairs(options.endpoints, options.timeout_s) as repairs:
         plan = await repairs.plan_row(table, key, row, etag)
         slot = await _submit(repairs, plan.repair, options, "replog table get")

@@ -74,6 +74,7 @@ async def _submit_lines(endpoints: tuple[str, ...], timeout_s: float, printer: R
 
 
 async def _submit_group(client: Client, group: Sequence[bytes], timeout_s: float, printer: ReplyPrinter) -> None:
+    """Submit commands together and print their replies. An error gets a note that says which lines were applied."""
     results: Sequence[Any]
     try:
         results = await client.submit_many(group, timeout=timeout_s)

@@ -85,6 +85,7 @@ def _print_page(kind: str, count: int, page: TimerPage) -> None:
 
 
 async def _fetch(endpoints: tuple[str, ...], method: str, limit: int, after: str | None, timeout_s: float) -> _Timers:
+    """Read the recent timer failures, and one page each of the pending and the parked timers."""
     async with connect(endpoints, name="replog timer list") as client:
         reader = DataReader(client, timeout_s=timeout_s)
         summary = await reader.summary()

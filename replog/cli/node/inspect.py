@@ -85,6 +85,7 @@ def _slot_fields(slot: SlotReport) -> dict[str, Any]:
 
 
 def _print_directory(report: DirectoryReport) -> None:
+    """Print a data directory's identity, its log and its state, and then the slots that the report lists."""
     identity = report.identity
     use = f"used by process {report.holder}" if report.holder else "not in use"
     founders = ", ".join(node_name(node) for node in identity.membership.members)
@@ -104,6 +105,7 @@ def _print_directory(report: DirectoryReport) -> None:
 
 
 def _log_lines(log: LogReport) -> list[tuple[str, str]]:
+    """Return the label and the text of each line about the log."""
     lines = [("promise", str(log.promise) if log.promise is not None else "damaged")]
     if log.distrust:
         lines.append(("no vote", log.distrust))
@@ -121,6 +123,7 @@ def _log_lines(log: LogReport) -> list[tuple[str, str]]:
 
 
 def _state_lines(state: StateReport | None) -> list[tuple[str, str]]:
+    """Return the label and the text of each line about the state."""
     if state is None:
         return [("state", "none yet")]
     if state.is_bare:

@@ -114,6 +114,7 @@ class _Erasure:
         """The ``unchecked_files`` of each member's last erasure report."""
 
     async def run(self, erase_node: EraseNode, before_mark: Callable[[], Awaitable[object]]) -> ErasureResult:
+        """Run the five steps that the module describes. Erase the leader after the other members."""
         await self._wait(self._check_indexes)
         await self._wait(self._find_highest_slot)
         await before_mark()
@@ -196,10 +197,15 @@ class _Erasure:
     # --- the steps ---
 
     async def _check_indexes(self) -> _Wait:
+        """Wait until one replica has compared the indexes with their rows (step 1). Refuse if one finds a problem.
+
+        This asks the replica whose comparison is furthest, among those that have applied ``_applied_at_start``. The
+        request speeds the comparison up, and succeeds only once the comparison has passed.
+        """
         replicas = [(address, status) for address, status in self._answering.values() if status.role != "witness"]
         known = [status.versions for _, status in replicas]
         if any(one.migrating_from is not None for one in known) and (leader := self._leader()):
-            _refuse_unfinished_migration(leader[1])  # the comparison pauses meanwhile
+            _refuse_unfinished_migration(leader[1])  # a migration pauses the comparison
         if problem := next((one.index_problem for one in known if one.index_problem), ""):
             raise Refused(
                 f"nothing was erased, because the nodes cannot rule out index entries of deleted rows: {problem}."
@@ -207,14 +213,15 @@ class _Erasure:
         if current := [one for one in replicas if one[1].applied_through >= self._applied_at_start]:
             address, status = max(current, key=lambda one: one[1].versions.index_check_steps or 0)
             request = EraseRequest(1, "indexes", self._applied_at_start)
-            with suppress(Unavailable):  # the node also answers that while it is still comparing
+            with suppress(Unavailable):  # a node that is still comparing answers with this error too
                 await request_compaction(address, status, request, timeout_s=self._request_timeout_s)
-                return _Wait([])
+                return _Wait([])  # nothing is left to wait for
         reason = "no member has finished comparing the indexes with their rows; see `replog status`"
         steps = max((one.index_check_steps or 0 for one in known), default=0)
         return _Wait([*self._absent(self._members), reason], steps)
 
     async def _find_highest_slot(self) -> _Wait:
+        """Wait until every member answers and one leads, and note the highest slot in any log (step 1)."""
         if reasons := self._absent(self._members):
             return _Wait(reasons)
         if self._leader() is None:
@@ -225,6 +232,7 @@ class _Erasure:
         return _Wait([])
 
     async def _log_mark(self) -> _Wait:
+        """Have the leader log an ``Erase`` entry, the *mark*, above every slot that was accepted before (step 2)."""
         if (leader := self._leader()) is None:
             return _Wait([_NO_LEADER])
         address, status = leader
@@ -238,6 +246,7 @@ class _Erasure:
         return _Wait([reason], mark.slot if mark else 0)
 
     async def _pass_mark(self) -> _Wait:
+        """Wait until the archive, and the state on the disk of each unerased member, include the mark (step 3)."""
         assert self._mark is not None
         slot = self._mark.slot
         pending = self._unerased_members

@@ -70,6 +70,7 @@ class ArchiveResolver:
         self._current: list[Segment] = []
         """The segments that have the next slot."""
         self._values: dict[Segment, dict[Slot, bytes]] = {}
+        """The slots and values of the current segments, once they have been read."""
         self._damaged: dict[Segment, Flaw] = {}
         self._is_same_log: dict[str, bool] = {}
         """The verdicts, by the segments' links."""
@@ -389,7 +390,8 @@ def check_archive(listing: ArchiveListing) -> tuple[list[str], list[str]]:
         if isinstance(flaw.error, PermissionError):
             raise flaw.error
         problems.append(str(flaw.error))
-    problems += [damage for one in listing.segments if (damage := damage_of(one)) and exists(one.path)]  # or pruned
+    # A segment that no longer exists was pruned meanwhile, which is no damage.
+    problems += [damage for one in listing.segments if (damage := damage_of(one)) and exists(one.path)]
     for cluster_id, first in {one.facts.cluster_id: one.facts.first_slot for one in listing.segments[::-1]}.items():
         route = ArchiveResolver(listing, cluster_id, Slot(first - 1), 0).sweep()
         if route.obstacle:

@@ -184,6 +184,7 @@ class _Chains:
             self._next_stamp_ms[segment.facts.previous] = stamp_ms
 
     def _deletion_order(self, segment: Segment) -> tuple[int, bool, int]:
+        """Order segments by last slot. In a tie, one without a successor comes first, and then the shorter one."""
         return segment.facts.last_slot, segment.link in self._successors, -segment.facts.first_slot
 
     def successor(self, segment: Segment) -> Segment | None:

@@ -158,12 +158,14 @@ class Archiver:
         """The digests that a quorum had confirmed when that segment was closed."""
         self._is_writing = trio.Lock()
         self._is_broken = False
+        """Whether the archiver must write no further segment."""
         self._shipped_through = Slot(0)
         self._segment_start_s = 0.0
         """When the open segment got its first slot."""
         self._digests: dict[Slot, str] = {}
         """The state digests that a node reported for recent slots."""
         self._reporting_node = ""
+        """The node that has reported ``_digests``."""
         self._last_digest: dict[Slot, str] = {}
         """The newest digest that a quorum of voters reported for one slot."""
         self._agreed_through = 0
@@ -173,6 +175,7 @@ class Archiver:
         self._unsent: list[Segment] = []
         """The written segments that are not shipped yet, oldest first."""
         self._sent: Segment | None = None
+        """The segment that was shipped last. Its file stays until the next one is shipped."""
         self._has_unsent = trio.Event()
         self._is_sending = trio.Lock()
 

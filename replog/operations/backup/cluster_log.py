@@ -71,6 +71,7 @@ def _newest(statuses: dict[str, NodeStatus]) -> tuple[str, NodeStatus]:
         raise Unavailable("no node that answers has a state to compare the replay with.")
 
     def progress(candidate: tuple[str, NodeStatus]) -> tuple[int, bool]:
+        """Rank a node by its applied slot. The leader wins a tie."""
         _, status = candidate
         return status.applied_through, status.role == "leader"
 

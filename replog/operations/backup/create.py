@@ -216,6 +216,7 @@ def _facts_of(
     *,
     is_compared: bool,
 ) -> BackupFacts:
+    """Return the header of a backup that ``writer`` has received from the node ``source``."""
     return BackupFacts(
         cluster_id=source.cluster_id,
         slot=meta.applied_through,
@@ -261,6 +262,7 @@ def _candidates(statuses: Mapping[str, NodeStatus], name: str, *, is_compared: b
         return named[:1]
 
     def unfitness(one: tuple[str, NodeStatus]) -> tuple[int | bool, ...]:
+        """Return the sort key of a node with its address. The best source has the lowest key."""
         _, status = one
         lacks = 0 if is_compared else -status.applied_through  # without a leader, no node catches up
         cost = status.role == "leader", status.is_voter

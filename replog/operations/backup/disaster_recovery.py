@@ -315,6 +315,9 @@ def verify_recovered(
 
     Before cluster version 17, a wrong state machine gives the same wrong result twice. Only digests can detect that.
 
+    Returns:
+        The slot, log time and digest of the repeated recovery, and the result of its replay.
+
     Raises:
         Refused: As for ``recover``. Also if the new node has already run, or this plan did not create ``directory``.
         Damaged: The two states differ.
@@ -336,6 +339,7 @@ def verify_recovered(
             lock.release()
     if restored is None or restored.cluster.hex() != plan.cluster_id:
         raise Refused(f"cannot verify {directory}: it was not created from this recovery plan.")
+    # ``position`` is the slot at which the new cluster starts. ``slot`` is the last one taken from the old cluster.
     if meta.applied_through != restored.position:
         raise Refused(f"cannot verify {directory}: its node has run since the recovery and changed the state.")
     if (restored.slot, meta.digest) != (expected.applied_through, expected.digest):

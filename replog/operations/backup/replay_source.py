@@ -1,4 +1,8 @@
-"""What an investigation replays: a backup or the empty state, the consecutive slots after it, and their digests."""
+"""The input of an offline replay: a backup or the empty state, the consecutive slots after it, and their digests.
+
+A *chain* is a run of archive segments in which each has the hash of the one before. Nothing links a new chain to the
+earlier slots, so only a later state digest can confirm that it continues the same log.
+"""
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -80,6 +84,7 @@ class ReplaySource:
         return Applier(machine, store, session_options(self.terms))
 
     def slots(self, progress: Progress) -> Iterator[tuple[Slot, bytes]]:
+        """Yield each slot with its value. Then raise ``obstacle``, if there is one."""
         yield from archived_slots(self.segments, self.began_after, progress)
         if self.obstacle is not None:
             raise self.obstacle

@@ -191,6 +191,7 @@ class Verifier:
 
     def __init__(self) -> None:
         self._verdicts: dict[StoredBackup, bool] = {}
+        """Whether each backup that has been read is intact."""
 
     def __call__(self, backup: StoredBackup) -> bool:
         """Return whether the backup is intact. Raises ``OSError``."""

@@ -199,7 +199,7 @@ def _replay(
     warnings = list(source.warnings)
     difference = None
     has_compared_digest = False
-    uncompared: deque[tuple[Slot, set[str]]] = deque()  # the batches that have run since the last digest
+    uncompared: deque[tuple[Slot, set[str]]] = deque()  # the slot and methods of each batch since the last digest
     for slot, value in source.slots(progress):
         commands_before = applier.counters.commands_applied
         diverged_at = None
@@ -292,6 +292,11 @@ class _DeltaComparison:
         self.not_run = 0
 
     def compare(self, ran: list[tuple[Command, Writes, bool]], delta: Delta) -> None:
+        """Run a batch again with the new code, and keep the first difference from the logged ``delta``.
+
+        Args:
+            ran: Each command of the batch, with its writes and whether it is internal.
+        """
         commands = {command.offset: command for command, _, is_internal in ran if not is_internal}
         if not commands:
             return

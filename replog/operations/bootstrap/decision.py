@@ -162,6 +162,11 @@ def decide(
 
 
 def _found(placement: Placement, own: Candidate, answers: Mapping[str, Answer], *, has_listened: bool) -> Wait | Format:
+    """Decide whether to found a new cluster, when no running node has answered (B1, B4).
+
+    A founder's *label* is its stable name, such as ``web-0``. Its *incarnation* is the id of its data directory, which
+    carries the label. ``has_listened`` says whether surviving members have had time to connect to this node.
+    """
     founders = {label: own if label == placement.label else answers[at] for label, at in placement.founders.items()}
     candidates = {
         label: answer
@@ -186,6 +191,7 @@ def _found(placement: Placement, own: Candidate, answers: Mapping[str, Answer], 
         return Wait(f"every founder is empty; {placement.label} is not a founder and joins once the cluster exists")
     if not has_listened:
         return Wait("every founder is empty; listening for surviving members before founding a cluster")
+    # Every founder must assign the same node ids. Sorting by length first puts web-2 before web-10.
     labels = sorted(candidates, key=lambda label: (len(label), label))
     members = tuple(
         Member(NodeId(number), placement.founders[label], candidates[label].incarnation)

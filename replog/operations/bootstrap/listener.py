@@ -56,6 +56,7 @@ class CandidateListener:
         self._trust = trust
         self._on_member_called = on_member_called
         self._links: dict[Link, None] = {}
+        """The open connections as an ordered set, oldest first."""
 
     async def run(self, listeners: Sequence[trio.SocketListener]) -> None:
         """Accept connections until cancelled."""
@@ -64,6 +65,7 @@ class CandidateListener:
                 nursery.start_soon(self._accept_forever, listener, nursery)
 
     async def _accept_forever(self, listener: trio.SocketListener, nursery: trio.Nursery) -> None:
+        """Serve each new connection in a task. Above ``CONNECTIONS_MAX``, close the oldest connection."""
         while True:
             try:
                 sockets = await accepted(listener)
@@ -98,6 +100,7 @@ class CandidateListener:
             self._close(link)
 
     async def _answer(self, link: Link, hello: Hello) -> None:
+        """Complete the handshake, and answer one request for this candidate's status. Refuse any other request."""
         is_foreign = hello.cluster not in (b"", self._cluster)
         refusal = f"it waits for cluster {self._cluster.hex()}, not {hello.cluster.hex()}" if is_foreign else ""
         link.expect(frozenset({Kind.CLIENT}), HELLO_BYTES_MAX)

@@ -52,6 +52,7 @@ async def ask_all(addresses: Iterable[str], cluster: bytes, trust: TlsPolicy) ->
 
 
 async def _ask(address: str, cluster: bytes, trust: TlsPolicy) -> Answer:
+    """Ask one address whether a running node or a candidate is there. A failure becomes ``NoAnswer``."""
     question = StatusRequest(1, CANDIDATE_PART)
     answer = await ask(
         address,

@@ -111,6 +111,7 @@ def _name_enum_values(parts: list[Any]) -> None:
 
 
 def _call(method: MethodDescription, schemas: dict[str, Any], version: int) -> dict[str, Any]:
+    """Return the OpenAPI operation of a command or a query."""
     schema = _result_schema(method, schemas)
     result = {"description": "The result.", "content": {"application/json": {"schema": schema}}}
     version_parameter = {
@@ -152,6 +153,7 @@ def _result_schema(method: MethodDescription, schemas: dict[str, Any]) -> dict[s
 
 
 def _watch(table: TableDescription) -> dict[str, Any]:
+    """Return the OpenAPI description of the stream that watches a table."""
     change = {
         "type": "object",
         "required": ["key", "is_deleted"],

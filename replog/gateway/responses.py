@@ -61,7 +61,9 @@ class ResponseSender:
         self._send = send
         self._budget = budget
         self._start: Message = {}
+        """The ASGI message with the status and the headers. It is held back until the body begins."""
         self._is_applied = self._is_cut_off = False
+        """Whether the request's command was applied, and whether a body was sent only in part."""
         self.headers = list(_HEADERS)
         self.is_started = False
 

@@ -81,6 +81,7 @@ class Streams:
 
     @contextmanager
     def _admitted(self, name: str) -> Iterator[anyio.CancelScope]:
+        """Count an open stream of the caller ``name``, and yield the scope that ends it. Refuse it above the limits."""
         if len(self._open) >= STREAMS_MAX or self._counts[name] >= CALLER_STREAMS_MAX:
             raise Problem(
                 Kind.TOO_MANY_STREAMS,

@@ -126,6 +126,7 @@ def _declared(cls: type, owner: Attachable | None) -> Iterator[Handler]:
 
 
 def _check(layout: Layout, handler: Handler, others: list[Handler]) -> None:
+    """Raise ``TypeError`` if a handler is declared wrongly. ``others`` handle the same event of the same part."""
     name = handler.function.__qualname__.rpartition("<locals>.")[2]
     if MARKER_ATTRIBUTE in vars(handler.function):
         raise TypeError(f"{name} is a handler, so it cannot also be a command, query or invariant")

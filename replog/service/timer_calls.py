@@ -125,6 +125,7 @@ def has_other_parameters(active: Method, method: Method) -> bool:
 
 def _types(method: Method) -> dict[str, list[tuple[str, tuple[type, ...]]]]:
     def described(shape: Shape) -> list[tuple[str, tuple[type, ...]]]:
+        """Return the name and the classes of each type within ``shape``."""
         return [(part.name, part.classes) for part in shape.walk()]
 
     return {name: described(shape) for name, shape in method.parameters.items()}

@@ -129,10 +129,12 @@ class Draws(Random):
         self._made: defaultdict[type, dict[_Source, list[Made]]] = defaultdict(dict)
         """The values of the current run, by type and source."""
         self._first_origins: dict[Any, Origin] = {}
+        """Where each value that looks generated was first seen in this run."""
         self._method_weights: defaultdict[str, int] = defaultdict(lambda: self.choice(_METHOD_WEIGHTS))
         self._focus: dict[_Source, Made] = {}
         """The values of the last command that has made any."""
         self._focus_part = ""
+        """The part of that command. A *follow-up* is another command of this part that may use those values."""
         self._follow_ups_left = 0
         self._is_follow_up = False
         self._method = ""
@@ -140,6 +142,7 @@ class Draws(Random):
         self._method_successes = Counter[str]()
         """Each method's successes in the current run."""
         self._choices: list[tuple[str, type, _Option]] = []
+        """What the current call has chosen: the name of the parameter or field, its type, and the option."""
         self._tries = Counter[tuple[str, type, _Option]]()
         self._successes = Counter[tuple[str, type, _Option]]()
 

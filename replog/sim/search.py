@@ -166,6 +166,7 @@ class Search:
         return self._result
 
     def _run_once(self, count: int, timers_max: int) -> None:
+        """Run up to ``count`` random steps and then the final steps in a new sandbox. Explain a violation."""
         workloads = self._load()
         setup = Setup([workload.machine for workload in workloads], SIMULATION_START, self._first_version())
         sandbox = StepSandbox(setup, self._chain_max, is_watched=True)

@@ -1,7 +1,8 @@
 """The steps of a search, and the sandbox that runs them.
 
 A service sees the faults of a cluster only as the order of its calls, as the log time between them, as late timers,
-and as restarts with the same or other code.
+and as restarts with the same or other code. A *build* is the code of one deploy, as a function that creates its state
+machine.
 
 A seed divides its ``--steps`` among a few runs, each in a new sandbox. At its end, a run waits for its timers, be that
 minutes or years.
@@ -150,10 +151,11 @@ class StepSandbox(testing.Sandbox):
     """A sandbox that runs steps, and raises ``TooManyTimers`` to bound the work of a pause.
 
     With ``is_watched``, a side effect raises ``ViolationFound``. Watching is slow, so it is optional.
+    ``chain_max`` limits how many timers in a row may set a timer without a delay.
 
     Attributes:
-        build: The position of the running code in the setup.
-        made: The values that the steps of this run have returned or stored.
+        build: The index of the running build in ``Setup.builds``.
+        made: The values that the steps of this run have returned or stored, by where each came from.
         failed_timers: The first error of each method that has failed as a timer.
     """
 
@@ -161,6 +163,7 @@ class StepSandbox(testing.Sandbox):
         self._builds = setup.builds
         self._is_watched = is_watched
         self._last_slot_ms = 0
+        """The log time of the last slot. ``TooManyTimers`` is raised only when log time advances."""
         self.build = 0
         self.made: dict[Origin, Any] = {}
         self.failed_timers: dict[str, str] = {}
@@ -266,6 +269,7 @@ class StepSandbox(testing.Sandbox):
         self.build = step.build
 
     def _changed_rows(self, table: Table[Any, Any], before: Mapping[bytes, bytes]) -> list[tuple[Any, Any]]:
+        """Return the key and the row of each row that is new or changed since ``before``."""
         changed = [row for row in self.rows(table.watch_prefix).items() if row not in before.items()]
         try:
             return [table.decode_change(key, value) for key, value in changed]
@@ -304,6 +308,7 @@ def _tables(cls: type[StateMachine]) -> dict[str, Table[Any, Any]]:
 
 
 def _tables_in(owner: object, path: str) -> Iterator[tuple[str, Table[Any, Any]]]:
+    """Yield each table of ``owner`` and its parts with its path, except in replog's own recipes."""
     for name, member in inspect.getmembers_static(owner):
         if isinstance(member, Table):
             yield path + name, member

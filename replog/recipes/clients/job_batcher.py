@@ -128,6 +128,7 @@ class JobBatcher:
         self._unbatched_until_s = self._serial_until_s = -math.inf
         self._handlers_max = FIRST_HANDLERS_MAX
         self._quarantine_until_s: float | None = None
+        """Until this time, only the calls that finish a job are sent. None means no such restriction."""
 
     def send(self, call: JobCall, until_s: float) -> Steps[bytes | BatchReply]:
         """Do what ``Send`` does with the call's own command, in a batch if other workers have calls too."""

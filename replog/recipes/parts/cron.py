@@ -42,6 +42,7 @@ class _Field(NamedTuple):
         return sorted({*self._range(item) for item in items})
 
     def _range(self, item: str) -> range:
+        """Return the numbers that one item of this field selects, such as ``5``, ``1-5`` or ``*/10``."""
         if (match := _RANGE.fullmatch(item)) is None:
             raise ValueError(f"the {self.title} must be *, a value, a range or a step such as */5, not {item!r}")
         start, end, step = match.groups()

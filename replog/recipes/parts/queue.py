@@ -521,6 +521,7 @@ class Queue[T = Any, R = None](Schedules[T], ValuePart):
     # --- the protocol of ``jobs`` ---
 
     def _replog_interface(self) -> QueueInterface:
+        """Return the methods, settings and decoders that this queue's workers use."""
         return QueueInterface(
             name=self._replog_path.rstrip("."),
             attempts_max=self._attempts_max,

@@ -77,6 +77,7 @@ class ValueTable[K, V](Table[K, V]):
         return row  # type: ignore[no-any-return]
 
     def _lend_all(self, frame: Frame, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[K, V]]:
+        """Decode stored rows to keys and rows. Each passes through ``_lend``, which handles an ``Undecodable``."""
         decode_key = self._codec.decode_key
         return ((decode_key(stored_key), self._lend(frame, stored_key, data)) for stored_key, data in rows)
 
@@ -105,14 +106,16 @@ class ValueTable[K, V](Table[K, V]):
         """
         frame = current_frame("a table")
         is_decoded = new is None or type(new.value) is not Undecodable
+        # Until a migration is activated, a write passes its ``down`` conversion, and fails if that loses data.
         if self._migrations and new is not None and is_decoded and checks_writes(frame, self):
-            if old is not None and old.value is new.value:  # the value need not pass ``down``
+            if old is not None and old.value is new.value:  # an unchanged value skips ``down`` and that check
                 stored = frame.state.get(self._stored_key(key), b"")
                 row_version, plain = unpack(self._converted_up_to(stored, frame.version))
                 self._store_with_value(key, new, plain["value"], row_version)
             else:
                 self[key] = new
         elif self._is_simple and is_decoded and frame.state.versions.cluster >= FEWER_JOB_DECODINGS:
+            # The fast path. It needs the cluster version, because older slots must replay as they first ran.
             data = None if new is None else self._encode_row(new, frame.version)
             self._write(frame, self._stored_key(key), data, old, new)
         elif new is None:

@@ -20,6 +20,7 @@ def identifier(secret_arguments: SecretArguments) -> Callable[[bytes], tuple[byt
     """Return a service's ``MachineHooks.identify``. One without secret parameters pays nothing for them."""
 
     def identify_without_secrets(request: bytes) -> tuple[bytes, int, int]:
+        """Return the request without its secrets, a few bits of its hash if it had any, and the hash of its key."""
         request, _, key = _identify(request)
         if request[2:3] == b"?" and secret_arguments.may_have_secret(request):  # a built-in query has it inside JSON
             return _JSON_CALL, xxh3_64_intdigest(request) & _SECRET_BITS, key
@@ -31,7 +32,10 @@ def identifier(secret_arguments: SecretArguments) -> Callable[[bytes], tuple[byt
 
 
 def _identify(request: bytes) -> tuple[bytes, int, int]:
-    """Take a request out of the envelope that has its idempotency key."""
+    """Take a request out of the envelope that has its idempotency key.
+
+    Return the request, 0 in place of the bits that tell secrets apart, and the hash of the key, or 0 without a key.
+    """
     if request.startswith(ENVELOPE_START):
         with suppress(ValueError):  # the service reports a malformed request
             scoped_key, inner = decode_envelope(request)

@@ -53,10 +53,14 @@ class Comparison:
     """The deployed schema, the code's schemas, and the findings so far.
 
     Attributes:
+        layout: The tables and methods of the code's service class.
+        old: The deployed schema.
+        state: The stored data to check the changes against, or None if only the schemas are compared.
         active: The deployed version.
         target: The version in which a declared change takes effect.
         now, new: The code's schema while the deployed version is active, and at its own newest version.
-        keywords: What the class statement needs.
+        changes: The differences that were reported so far.
+        keywords: The keywords that the class statement needs, such as ``version``, with their source text.
         reported_parts: The prefixes of the parts that were reported as a whole, so that their members are not.
         drops: The tables that the code no longer has.
         introduced: The classes that the proposed migrations bring into a row.
@@ -78,7 +82,9 @@ class Comparison:
         self.introduced: list[Type] = []
         self.converted_rows: dict[str, Type] = {}
         self._edits: list[tuple[type, Action, str]] = []
+        """Each proposed edit: the class to change, where the code goes, and the code."""
         self._writers: dict[type, CodeWriter] = {}
+        """For each class, the generator of the code that is proposed for it."""
 
     def report(self, verdict: Verdict, subject: str, difference: str, advice: str = "") -> None:
         self.changes.append(SchemaChange(verdict, subject, difference, advice))

@@ -25,6 +25,7 @@ _PROBLEMS: Final = {
     "changed": ("down= does not restore", "A command that stores such a row fails until the activation."),
     "unreadable": ("up= cannot convert", "A call that reads such a row would fail from the deploy on."),
 }
+"""For each failed outcome of a round trip: what goes wrong with the row, and what follows from that."""
 
 
 def has_lost_facts(old: Facts, new: Facts) -> bool:

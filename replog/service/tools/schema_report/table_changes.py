@@ -191,6 +191,7 @@ def _report_accepted(comparison: Comparison, name: str) -> None:
 
 
 def _report_problems(comparison: Comparison, name: str, problems: list[TableProblem]) -> None:
+    """Report why the code does not fit a deployed table, with advice. Propose a migration for a changed row type."""
     subject = f"table {name}"
     target = comparison.target
     if (running := comparison.layout.at(comparison.active).cls) is not comparison.layout.cls:
@@ -248,6 +249,7 @@ def previous_differs(running: type) -> str:
 
 
 def _propose_migration(comparison: Comparison, name: str) -> None:
+    """Propose the ``migrate`` call that converts a table's rows, or the values of its ``Queue`` or ``KV``."""
     table: Any = comparison.layout.tables[name]
     old = type_at(comparison.old.tables[name], "row")
     new = type_at(comparison.new.tables[name], "row")

@@ -66,10 +66,18 @@ class Overlay:
         return self._store.get(key)
 
     def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Look up each key in the newer layer, with its value in the older layer or else the store as the default."""
-        stored = self._store.get_all(keys)
-        older = map(self._older.rows.pairs.get, keys, stored, strict=True)
-        return list(map(self._newer.rows.pairs.get, keys, older, strict=True))
+        newer = self._newer.rows.pairs
+        older = self._older.rows.pairs
+        stored = iter(self._store.get_all([key for key in keys if key not in newer and key not in older]))
+        values = []
+        for key in keys:
+            if key in newer:
+                values.append(newer[key])
+            elif key in older:
+                values.append(older[key])
+            else:
+                values.append(next(stored))
+        return values
 
     def window(
         self, start: bytes, stop: bytes | None, count: int, is_reverse: bool, covered: Changes = NO_CHANGES

@@ -177,7 +177,8 @@ class ConnectionLimiter:
         owner = name or host
         if len(self._clients) >= self.count.clients:
             if is_visitor:
-                self._visitors.close_one(above=self.count.visitors - 1)
+                if len(self._visitors) >= self.count.visitors:
+                    self._visitors.close_one()
                 self._visitors.add(link, "")
                 return ""
             if not self._clients.close_one(is_newest=True, above=self._clients.count(owner) + 1):

@@ -318,6 +318,8 @@ class GroupCommit:
                 self._store.install_floor(work.through, work.membership)
             case Abstention():
                 self._store.abstain(work.reason)
+            case _:
+                assert_never(work)
 
     def _report_durable(self, work: Group | InstallFloor | Abstention) -> None:
         match work:
@@ -329,6 +331,8 @@ class GroupCommit:
                 self._finished += 1
             case Abstention():
                 self._finished += 1
+            case _:
+                assert_never(work)
 
     def write_inline(self, write: LogWrite) -> bool:
         """Make ``write`` durable on the calling thread. Return False if the disk is full and nothing was written.

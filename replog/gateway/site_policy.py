@@ -18,7 +18,7 @@ from .problems import Kind, Problem
 _HOST: Final = r"(\[[0-9a-f:.]+\]|[a-z0-9_.-]+)"
 _AUTHORITY: Final = re.compile(rf"{_HOST}(:[0-9]{{0,5}})?")
 _ORIGIN: Final = re.compile(rf"[a-z][a-z0-9+.-]*://{_HOST}(:[0-9]{{1,5}})?")
-_DEFAULT_PORT: Final = re.compile(r"^(http://.*):80$|^(https://.*):443$")
+_DEFAULT_PORT: Final = re.compile(r"(http://.*):80|(https://.*):443")
 _HEADER_NAME: Final = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
 _OWN_HEADERS: Final = ("authorization", "content-type", "idempotency-key", "last-event-id", "replog-version")
 _PROXY_ADVICE: Final = "A proxy should pass Host on unchanged, in nginx with `proxy_set_header Host $http_host`"
@@ -125,4 +125,4 @@ def _allowed_origin(text: str) -> str:
     origin = text.lower().removesuffix("/")
     if not _ORIGIN.fullmatch(origin):
         raise ValueError(f"{text!r:.100} is not an origin; write one scheme and host, like https://app.example.com")
-    return _DEFAULT_PORT.sub(r"\1\2", origin)
+    return found[1] or found[2] if (found := _DEFAULT_PORT.fullmatch(origin)) else origin

@@ -19,8 +19,7 @@ from replog.apply.deploys.versions import (
 from .calls.method_lookup import method_of
 from .calls.methods import Method, decode_request, with_version
 from .class_members import unlisted_command
-from .context import Frame, suppress_all_but
-from .values.record_codecs import LOCAL_ERRORS
+from .context import Frame
 from .values.time_zones import Zone, zones_by_name
 from .values.value_codecs import Float, Shape
 from .versions.converted_methods import ConvertedMethod
@@ -139,22 +138,19 @@ def _cancel_earlier(
     Otherwise, setting the timer again after a migration would not move it, and the command would run twice. ``name`` is
     the name that ``method`` gives the call now.
     """
-    for earlier_name in _earlier_names(frame, earlier, args, kwargs, method):
-        if earlier_name != name:  # code that no longer has the earlier form must write the same
-            _cancel_if_set(frame, earlier_name)
-
-
-def _earlier_names(
-    frame: Frame, earlier: Method, args: tuple[Any, ...], kwargs: dict[str, Any], method: Method
-) -> list[bytes]:
-    """Return the names that ``earlier`` gives a call of ``method``. There are none if it cannot express that call."""
-    with suppress_all_but(*LOCAL_ERRORS):
-        names, payload = _encode(frame, earlier, args, kwargs)
+    try:
+        earlier_names, payload = _encode(frame, earlier, args, kwargs)
         earlier.structure(arguments := decode_request(payload).arguments)
         given = method.unstructure(method._bind(args, kwargs))
         if frame.state.versions.cluster >= STORED_VALUE_COMPARISONS:  # ``==`` is wrong for a time in a repeated hour
             method.structure(arguments := method.unstructure(arguments))
-        # ``down`` may give several calls one name.
-        if all(method.parameters[key].structure(given[key]) == value for key, value in arguments.items()):
-            return names
-    return []
+        is_same_call = all(
+            method.parameters[key].structure(given[key]) == value for key, value in arguments.items()
+        )  # ``down`` may give several calls one name
+    except MemoryError, OSError, RecursionError:
+        raise
+    except Exception:  # the earlier version cannot express this call, so it has set no such timer
+        return
+    for earlier_name in earlier_names:
+        if is_same_call and earlier_name != name:  # code that no longer has the earlier form must write the same
+            _cancel_if_set(frame, earlier_name)

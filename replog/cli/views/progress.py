@@ -8,7 +8,6 @@ lazy from rich.live import Live
 lazy from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from replog.cli.kit.printing import print_note, stderr_console
-from replog.cli.kit.runner import cause_of
 from replog.cli.kit.signals import cleaning_up_on_termination
 
 _LINE_EVERY_S = 5.0
@@ -48,8 +47,8 @@ def noting_interruption(consequence: str) -> Iterator[None]:
     with cleaning_up_on_termination():
         try:
             yield
-        except BaseException as error:
-            if isinstance(cause_of(error), KeyboardInterrupt):
+        except (KeyboardInterrupt, BaseExceptionGroup) as error:
+            if isinstance(error, KeyboardInterrupt) or error.subgroup(KeyboardInterrupt):
                 print_note(("note:", "bold"), f"  {consequence}")
             raise
 

@@ -49,11 +49,12 @@ class CheckpointFields:
             self._own.check_replaces(previous)
             if (
                 previous is not None
-                and self._own.extends(previous.writer_or_blank)
+                and previous.writer is not None
+                and self._own.extends(previous.writer)
                 and (will_trim or await self._is_trimmed())
-                and await self._fits(previous.writer_or_blank, previous.position, position)
+                and await self._fits(previous.writer, previous.position, position)
             ):
-                return self._own.inheriting(previous.writer_or_blank)
+                return self._own.inheriting(previous.writer)
             after = previous.position if previous is not None and self._trusts(previous) else 0
             if await self._reads_whole(after, self._unchecked_through):
                 return self._own
@@ -62,7 +63,7 @@ class CheckpointFields:
                 return attrs.evolve(self._own, fields=(*self._own.fields, INCOMPLETE_EDGE))
 
     def _trusts(self, checkpoint: Checkpoint) -> bool:
-        return self._own.trusts(checkpoint.writer_or_blank)
+        return checkpoint.writer is None or self._own.trusts(checkpoint.writer)
 
     async def _is_trimmed(self) -> bool:
         try:

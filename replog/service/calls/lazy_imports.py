@@ -6,7 +6,6 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from replog.service.values.lazy_annotations import resolved
-from replog.service.values.syntax_trees import is_application_module
 
 
 @cache
@@ -15,7 +14,7 @@ def load_lazy_imports(module_name: str) -> None:
     package = module_name.partition(".")[0]
     names = [module_name]
     for name in names:
-        if name in sys.modules and is_application_module(name, [package]):
+        if _is_application(name, package):
             values = map(resolved, list(vars(sys.modules[name]).values()))
             names += [one for one in dict.fromkeys(map(_module_name, values)) if one not in names]
 
@@ -39,3 +38,14 @@ def _module_name(value: Any) -> str:
     if type(value) is ModuleType:
         return value.__name__
     return str(value.__module__) if issubclass(type(value), (type, FunctionType)) else ""
+
+
+def _is_application(module_name: str, own_package: str) -> bool:
+    """Return whether a module is loaded, and belongs to the service's package or to no library."""
+    package = module_name.partition(".")[0]
+    if module_name not in sys.modules or package == "replog" or package in sys.stdlib_module_names:
+        return False
+    if package == own_package:
+        return True
+    file = vars(sys.modules[module_name]).get("__file__")
+    return "site-packages" not in str(file)

@@ -182,7 +182,7 @@ def _literal(value: Any) -> str:
             return f"({_literal(only)},)"
         case tuple():
             return f"({', '.join(map(_literal, value))})"
-        case float() if not math.isfinite(value):
+        case float() if cls is float and not math.isfinite(value):
             return f"float('{value}')"
     return re.sub(r"\bdatetime\.(?=[a-z]+[(.])", "", repr(value)) if cls.__module__ == "datetime" else ascii(value)
 

@@ -34,14 +34,19 @@ class ConvertingTable(Protocol):
 
 def round_trip(table: ConvertingTable, data: bytes, version: int) -> Literal["kept", "changed", "unreadable"]:
     """Return what happens to a stored row that is read and stored again while ``version`` is active."""
-    outcome: Literal["kept", "changed", "unreadable"] = "unreadable"
-    with suppress_all_but(*LOCAL_ERRORS):
+    try:
         as_the_old_code_stores_it = table._converted_up_to(data, version)
         row = table._decode_or_raise(data)
-        outcome = "changed"  # also if ``down`` refuses the row
-        if table._encode_row(row, version) == as_the_old_code_stores_it:
-            outcome = "kept"
-    return outcome
+    except LOCAL_ERRORS:
+        raise
+    except Exception:
+        return "unreadable"
+    try:
+        return "kept" if table._encode_row(row, version) == as_the_old_code_stores_it else "changed"
+    except LOCAL_ERRORS:
+        raise
+    except Exception:
+        return "changed"
 
 
 def reads_back(shape: Shape, written: Any, read: Callable[[], Any]) -> bool:

@@ -17,7 +17,7 @@ from typing import Any
 
 from replog.apply.deploys.versions import LOST_FIELD_CHECKS, OMITTED_FIELD_CHECKS, STORED_VALUE_COMPARISONS
 from replog.service.calls.methods import Method, Request, decode_request
-from replog.service.calls.optional_fields import fields_not_in, maps_in
+from replog.service.calls.optional_fields import fields_not_in
 from replog.service.context import Frame, has_cluster_version, suppress_all_but
 from replog.service.tables.down_check import reads_back
 from replog.service.tables.table import Table
@@ -80,7 +80,9 @@ def _overwritten(frame: Frame, table: Table[Any, Any]) -> Iterator[tuple[bytes, 
 
 def _count(plain: Any, field: str) -> int:
     """Count the records in a row that store ``field``. Only records are maps, and they leave out their defaults."""
-    return sum(field in record for record in maps_in([plain]))
+    if type(plain) is dict:
+        return (field in plain) + sum(_count(value, field) for value in plain.values())
+    return sum(_count(item, field) for item in plain) if type(plain) is list else 0
 
 
 def _needs_version(table: Table[Any, Any], data: bytes, version: int) -> bool:

@@ -57,8 +57,8 @@ MUTANTS = (
     _mutant(
         "a field that one of several records loses is not noticed",
         "service/versions/lost_field_check.py",
-        "sum(field in record for record in",
-        "any(field in record for record in",
+        "sum(_count(item, field) for item in plain) if",
+        "max((_count(item, field) for item in plain), default=0) if",
         ("tests/unit/service/test_lost_fields.py",),
     ),
 )

@@ -1,5 +1,16 @@
 """Benchmarks for replog, run with ``python -m bench``. They report figures and enforce no performance thresholds.
 
+Python's sampling profiler shows no frame of a node's event loop. To profile it, call
+``faulthandler.register(signal.SIGPROF, file, all_threads=False)`` and set ``signal.ITIMER_PROF`` when the node starts.
+The file then gets the stack of whichever thread is using the CPU. For the rows of ``bench apps``, the leader's profile
+is flat:
+
+- ``read-64-clients``: running the queries takes 33% of the CPU time, socket writes 12%, and socket reads 3%.
+- ``read-1``: running the query takes 16%, and socket writes 8%.
+- ``save-1``: writing the journal takes 10%. The index check after an election takes 13%, until it has seen every row.
+
+No other function takes more than 4% by itself.
+
 These optimizations were measured and rejected:
 
 - mypyc. No consistent gain in CPU per write.
@@ -10,6 +21,7 @@ These optimizations were measured and rejected:
 - Giving index functions the assigned row instead of a decoded one. It needs a check that the row equals its stored
   form. A row that fails that check is slower by a quarter.
 - Decoding rows into their classes with msgspec. It saves 2 %, but is a second way to decode.
+- Fewer Python calls around a query and around a row's decoder. No gain beyond the noise.
 - Always writing on the leader's event loop. Up to 11% faster on shared cores, but the leader could neither apply during
   an fsync nor hand over if its disk hangs.
 - Delaying the leader's own write of a single command. The reply waits for that write anyway.

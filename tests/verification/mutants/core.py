@@ -1450,7 +1450,7 @@ MUTANTS = (
     Mutant(
         "shortened heartbeat rounds count as full rounds of silence",
         0,
-        (Change(ELECTION, "quarters = QUARTERS // self._timeout.rounds_per_interval", "quarters = QUARTERS"),),
+        (Change(ELECTION, "quarters = 1 if self._timeout.is_suspicious else QUARTERS", "quarters = QUARTERS"),),
     ),
     Mutant(
         "a command sees the session's previous timestamp instead of its slot's",

@@ -120,8 +120,8 @@ MUTANTS = (
     _mutant(
         PLACES,
         "the newest connection is closed at the limit instead of the oldest",
-        "self._visitors.close_one(above=",
-        "self._visitors.close_one(is_newest=True, above=",
+        "    self._visitors.close_one()",
+        "    self._visitors.close_one(is_newest=True)",
     ),
     _mutant(
         PLACES,

@@ -339,6 +339,12 @@ def test_a_stored_fraction_is_not_read_as_another_int():
     assert keys.plain_decoder(shape, b"")([keys.encode(key)]) is None
 
 
+@pytest.mark.parametrize("cls", [dict, frozendict])
+def test_a_mapping_with_converted_values_keeps_its_class(cls):
+    (decoded,) = fast(shape_of(cls[str, date]), [[["due", "2030-06-01"]]])
+    assert (type(decoded), decoded) == (cls, {"due": date(2030, 6, 1)})
+
+
 def test_an_int_that_no_float_equals_is_not_rounded():
     assert outcome(fast, shape_of(float), [2**53 + 1]) is None
 

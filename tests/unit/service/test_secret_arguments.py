@@ -262,6 +262,17 @@ def test_an_unknown_methods_text_is_secret_by_its_name(name):
     assert decode_request(logged(replicas)).arguments == {"user": "ann", name: BLANK}
 
 
+@pytest.mark.parametrize("hint", [list[str], list[str] | None, list[str | None]])
+def test_a_secret_name_covers_the_texts_in_a_container(hint):
+    class Reset(replog.Service):
+        @replog.command
+        def reset(self, passwords: hint) -> None: ...
+
+    replicas = Replicas(Reset())
+    replicas.submit(request(Reset.reset, ["horse-battery"]))
+    assert decode_request(logged(replicas)).arguments == {"passwords": [BLANK]}
+
+
 def test_similar_names_stay_in_the_log():
     replicas = Replicas(Logins())
     payload = encode_keyed(request(Logins.note, "a", "b", True, Colour.GREEN, "my password"), "key", "")

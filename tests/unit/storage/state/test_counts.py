@@ -150,6 +150,30 @@ def test_an_installed_snapshot_replaces_the_cached_counts(store: LmdbStateStore)
     assert Reader(store).count(b"row/") == 300
 
 
+def test_a_count_in_a_deep_tree_may_stop_before_any_page(store: LmdbStateStore) -> None:
+    keys = [(b"%04d" % number).ljust(500) for number in range(1500)]
+    store.write(dict.fromkeys(keys, b"v"))
+    flush(store, 1)
+    Reader(store).count(b"")
+    (used,) = store._environment._page_counts.values()
+    assert used._tree.depth >= 4
+    random = Random(0)
+    for _ in range(20):
+        first, end = sorted(random.sample(range(len(keys)), 2))
+        counter = LeafCounter(used._read, used._page_size, used._tree, partial(is_sound, DATA))
+        total, rest = 0, keys[first]
+        while rest is not None:
+            count, rest = counter.count(rest, keys[end], lambda: random.random() < 0.1)
+            total += count
+        assert total == end - first
+
+
+def test_a_count_may_begin_at_the_only_large_row(store: LmdbStateStore) -> None:
+    store.write({b"a": b"", b"b": bytes(5000), b"c": b""})
+    flush(store, 1)
+    assert Reader(store).count(b"", b"b") == 2
+
+
 class CorruptFile:
     """A copy of a state file in memory, whose tree has three levels, large rows, and leftovers of deleted rows."""
 

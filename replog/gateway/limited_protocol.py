@@ -112,7 +112,7 @@ class LimitedProtocol(HttpToolsProtocol):
     # --- requests ---
 
     def data_received(self, data: bytes | memoryview) -> None:
-        """Parse received bytes, refuse a head that is too large, and time the request until it is complete."""
+        # Parse received bytes, refuse a head that is too large, and time the request until it is complete.
         if self._is_lingering:
             return
         super().data_received(b"")  # stops the keep-alive timer

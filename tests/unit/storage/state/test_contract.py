@@ -300,6 +300,17 @@ def test_installing_an_empty_snapshot_clears_the_receiver(disk: Disk, other: Dis
     snapshot.close()
 
 
+def test_a_simulated_small_disk_stays_small_after_an_install() -> None:
+    sender = MemoryStateStore()
+    receiver = MemoryStateStore()
+    receiver.available_bytes = 5000
+    receiver.reserve_bytes = 1000
+    flush(sender, 7)
+    transfer(sender.open_snapshot(), receiver)
+    receiver.finish_install(Slot(7))
+    assert (receiver.available_bytes, receiver.reserve_bytes) == (5000, 1000)
+
+
 def test_duplicate_and_overlapping_chunks_are_tolerated(disk: Disk, other: Disk) -> None:
     """The receiver tolerates a duplicate chunk, and a chunk that overlaps the bytes it already has."""
     fill(disk.store, 1000, 9)

@@ -22,7 +22,6 @@ from replog.errors import (
 from replog.paxos.ballot import Slot
 from replog.paxos.effects import LogWrite
 from replog.storage.log.space import LogLimits
-from replog.wire.client_messages import Ping
 from tests.polling import eventually
 
 from .in_process_cluster import DEADLINE_S, InProcessCluster, Member, running_cluster
@@ -68,15 +67,13 @@ async def test_an_exception_in_a_task_stops_the_node_with_that_error(tmp_path: P
         await client.submit(b"a")
         victim = await cluster.leader()
         TASKS[task](victim)
-        async with cluster.client(victim.number) as asker, trio.open_nursery() as nursery:
+        async with trio.open_nursery() as nursery:
 
-            async def ask() -> None:
+            async def keep_submitting() -> None:
                 while True:
-                    if (link := asker._io_loop.link) is not None:
-                        asker._io_loop._write(link, [Ping(1)])
                     await client.submit(b"b", timeout=DEADLINE_S)
 
-            nursery.start_soon(ask)
+            nursery.start_soon(keep_submitting)
             error = await victim.ended()
             nursery.cancel_scope.cancel()
         assert any(isinstance(inner, Broken) for inner in within(error)), error

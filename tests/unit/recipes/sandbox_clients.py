@@ -186,6 +186,12 @@ class JumpingSelector(selectors.DefaultSelector):
         self.now_s += timeout
         return []
 
+    def new_loop(self) -> asyncio.AbstractEventLoop:
+        """Return an event loop that runs on this selector and its clock."""
+        loop = asyncio.SelectorEventLoop(self)
+        loop.time = lambda: self.now_s  # type: ignore[method-assign]
+        return loop
+
 
 def run(
     library: str,
@@ -195,11 +201,6 @@ def run(
     """Run ``body`` with a client, and with a function that passes time as synchronous work does."""
     clock = trio.testing.MockClock(autojump_threshold=0)
     selector = JumpingSelector()
-
-    def new_loop() -> asyncio.AbstractEventLoop:
-        loop = asyncio.SelectorEventLoop(selector)
-        loop.time = lambda: selector.now_s  # type: ignore[method-assign]
-        return loop
 
     def stall(seconds: float) -> None:
         clock.jump(seconds)
@@ -212,5 +213,5 @@ def run(
             await body(client, stall)
 
     with selector:
-        options = {"clock": clock} if library == "trio" else {"loop_factory": new_loop}
+        options = {"clock": clock} if library == "trio" else {"loop_factory": selector.new_loop}
         anyio.run(main, backend=library, backend_options=options)

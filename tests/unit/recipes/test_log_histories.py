@@ -2,7 +2,7 @@
 
 Writers, readers and stores run concurrently against a sandbox. Their calls are delayed, lose their replies and are
 cancelled. Their processes crash, the replica restarts, and the record type is migrated. asyncio runs the tasks in a
-fixed order, so a seed always gives the same history.
+fixed order and on a virtual clock, so a seed always gives the same history.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from replog.service.calls.methods import NO_RESULT, decode_request, is_rejection
 from replog.testing.async_client import AsyncSandboxClient
 
 from .log_fixtures import FastSandbox, Journal, Journal2, ListStore, Note
+from .sandbox_clients import JumpingSelector
 
 SEEDS = int(os.environ.get("LOG_SEEDS", "100"))
 CI_SEEDS = (*range(12), 42)
@@ -249,7 +250,7 @@ def test_histories_agree_with_a_list(seeds: Sequence[int], monkeypatch: pytest.M
         monkeypatch.setattr(store_applier, "STORE_SLICE_S", math.inf if seed % 2 else 0)
         monkeypatch.setattr(Window, "on_answered", lambda one, *_, width=1 + seed % 3: setattr(one, "width", width))
         try:
-            asyncio.run(asyncio.wait_for(History(seed, seen).run(), 60))
+            asyncio.run(asyncio.wait_for(History(seed, seen).run(), 60), loop_factory=JumpingSelector().new_loop)
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise

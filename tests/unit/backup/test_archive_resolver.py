@@ -120,7 +120,7 @@ def check_seed(seed, logs, folder, restore):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
-    [range(30), pytest.param(range(30, 5000), marks=pytest.mark.long)],
+    [range(30), *(pytest.param(range(first, first + 500), marks=pytest.mark.long) for first in range(30, 5000, 500))],
     ids=str,
 )
 def test_restores_of_generated_archives_match_the_true_log(logs, folder, restore, seeds):

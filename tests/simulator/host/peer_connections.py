@@ -57,6 +57,9 @@ class PeerHost(HostContext, Protocol):
     def peers(self) -> Mapping[NodeId, PeerHost]:
         """All other hosts of the simulation."""
 
+    @property
+    def is_foreign(self) -> bool: ...
+
     def incarnation_of(self, peer: NodeId) -> bytes: ...
 
     def receive(self, run_number: int, sender: NodeId, incarnation: bytes, message: Message) -> None: ...
@@ -334,7 +337,8 @@ class SimPeers:
         host = self._host
         far = host.peers.get(peer)  # None for a sole founder's wait, which is an inquiry about its own id
         running = [node for node in host.later_members if host.peers[node].is_up and not host.peers[node].is_paused]
-        if peer in host.later_members and not any(host.network.can_connect(host.node, node) for node in running):
+        reaches_a_member = any(host.network.can_connect(host.node, node) for node in running)
+        if host.is_foreign and peer in host.later_members and not reaches_a_member:
             host.crash("a sole founder cannot detect its wiped disk while it reaches no listed member")
             return
         if far is None or not far.is_up or not host.network.can_connect(host.node, peer):
